@@ -6,11 +6,10 @@ mkdir -p "$1"
 dir=$(cd "$1" && pwd)
 cd "$(dirname "$0")"
 
-# Patroni runs as an unprivileged user, who may not be able to read an interpreter in a home directory.
-python=/usr/bin/python3
-for tool in $python:python3 pip:python3-pip javac:default-jdk-headless mvn:maven npm:npm; do
-    command -v "${tool%:*}" >/dev/null || { echo "${tool%:*} is missing: install the Debian package ${tool#*:}" >&2; exit 1; }
+for tool in "python3:Python 3.15" "javac:Java 25" "mvn:Maven 3.10" "npm:Node.js 26"; do
+    command -v "${tool%:*}" >/dev/null || { echo "${tool%:*} is missing: install ${tool#*:}" >&2; exit 1; }
 done
+ln -sf "$(python3 -c 'import sys; print(sys.executable)')" "$dir/python3"
 ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || { echo "PostgreSQL is missing: install the Debian package postgresql" >&2; exit 1; }
 
 # Usage: install_if_changed NAME PINS COMMAND...
@@ -27,28 +26,28 @@ install_if_changed() {
 }
 
 pip_install() {
-    pip --python $python install --quiet --disable-pip-version-check --no-deps --target "$dir/$name" --requirement "$pins"
+    python3 -m pip install --root-user-action=ignore --quiet --disable-pip-version-check --no-deps --target "$dir/$name" --requirement "$pins"
 }
 
 maven_install() {
     mvn --batch-mode --quiet --file "$pins" -Dmaven.repo.local="$dir/maven" -DoutputDirectory="$dir/$name" \
-        org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies
+        org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
 }
 
 npm_install() {
     cp node/package.json "$pins" "$dir/$name"
-    (cd "$dir/$name" && npm ci --ignore-scripts --no-audit --no-fund)
+    (cd "$dir/$name" && npm ci --engine-strict --ignore-scripts --no-audit --no-fund)
 }
 
 install_if_changed python python/requirements.txt pip_install
 install_if_changed python-lint python/requirements-lint.txt pip_install
 "$dir/python-lint/bin/ruff" check --no-cache python
 "$dir/python-lint/bin/ruff" format --no-cache --check python
-PYTHONPATH=$dir/python:$dir/python-lint $python -s -m mypy --strict --cache-dir "$dir/mypy" python/use_etcd3gw.py
+PYTHONPATH=$dir/python:$dir/python-lint python3 -s -m mypy --strict --cache-dir "$dir/mypy" python/use_etcd3gw.py
 cp python/use_etcd3gw.py "$dir"
 
 install_if_changed java java/pom.xml maven_install
-javac -Xlint:all -Werror -classpath "$dir/java/*" -d "$dir/java" java/UseJetcd.java
+javac --release 25 -Xlint:all -Werror -classpath "$dir/java/*" -d "$dir/java" java/UseJetcd.java
 
 install_if_changed node node/package-lock.json npm_install
 cp node/*.js "$dir/node"

@@ -15,8 +15,6 @@ use crate::support::command::Running;
 use crate::support::requests::{add_user_with_prefix, enable_auth, grant_permission};
 use crate::support::{Client, under_test};
 
-/// Debian's interpreter, for which `install.sh` installs the packages.
-const PYTHON: &str = "/usr/bin/python3";
 /// A program or a failover that takes longer than this counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -27,6 +25,12 @@ fn installed(name: &str) -> PathBuf {
             .expect("CLIENTS_DIR is not set: run make soak SUITE=clients"),
     )
     .join(name)
+}
+
+/// The interpreter for which the packages were installed. Patroni's unprivileged user must be able
+/// to run it, so the path has no links, which may lead through a home directory.
+fn python() -> Command {
+    Command::new(installed("python3").canonicalize().unwrap())
 }
 
 /// Starts a cluster whose first member leads, and whose user `app` may use the keys under `/app/`.
@@ -63,7 +67,7 @@ fn soak_etcd3gw() {
     let (cluster, root) = start_cluster();
     // etcd3gw keeps its locks under a fixed prefix.
     root.call(&grant_permission("app", Type::Readwrite, "/locks/", "/locks0"));
-    let mut python = Command::new(PYTHON);
+    let mut python = python();
     python.arg("-s").arg(installed("use_etcd3gw.py")).env("PYTHONPATH", installed("python"));
     assert_eq!(run(python, &cluster), "keys transactions leases watches locks denials");
 }

@@ -5,14 +5,13 @@ use std::fs;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{PYTHON, TIMEOUT, installed, start_cluster};
+use super::{TIMEOUT, installed, python, start_cluster};
 use crate::support::Client;
 use crate::support::cluster::members::Cluster;
 use crate::support::command::{Output, Running, run};
@@ -102,7 +101,7 @@ impl<'a> Node<'a> {
 
     /// Starts one of Patroni's programs, as `nobody` if the test runs as root.
     fn spawn(&self, program: &str, args: &[&str]) -> Running {
-        let mut command = Command::new(PYTHON);
+        let mut command = python();
         command.arg(self.home.join("python/bin").join(program)).args(args).current_dir(self.home);
         command
             .env_clear()
