@@ -18,15 +18,6 @@ fail() {
     exit 1
 }
 
-# need_go VERSION: dies with a clear line unless `go` is at least VERSION (like 1.26).
-need_go() {
-    command -v go >/dev/null 2>&1 || fail "go is not installed; the oracle is built from Go modules. Install Go $1 or later: https://go.dev/dl/"
-    have=$(go env GOVERSION)
-    have=${have#go}
-    lowest=$(printf '%s\n%s\n' "$1" "${have%%[!0-9.]*}" | sort -V | head -n 1)
-    [ "$lowest" = "$1" ] || fail "go $have is too old; Go $1 or later is needed: https://go.dev/dl/"
-}
-
 # recipe DIR: what its binaries depend on.
 recipe() {
     cat "$here/$1/go.mod" "$here/$1/go.sum" "$here/build.sh"
@@ -44,11 +35,10 @@ fresh() {
     done
 }
 
-# compile NAME GO LDFLAGS BINARY=PACKAGE...: builds each package of module NAME as bin/BINARY.
+# compile NAME LDFLAGS BINARY=PACKAGE...: builds each package of module NAME as bin/BINARY.
 compile() {
-    name=$1 go=$2 ldflags=$3
-    shift 3
-    need_go "$go"
+    name=$1 ldflags=$2
+    shift 2
     binaries=
     for pair in "$@"; do
         binaries="$binaries ${pair%%=*}"
@@ -67,27 +57,27 @@ compile() {
 }
 
 etcd() {
-    compile etcd 1.26 "" \
+    compile etcd "" \
         etcd=go.etcd.io/etcd/server/v3 etcdctl=go.etcd.io/etcd/etcdctl/v3 etcdutl=go.etcd.io/etcd/etcdutl/v3
 }
 
 etcdctl34() {
-    compile etcdctl34 1.24 "" etcdctl34=go.etcd.io/etcd/etcdctl
+    compile etcdctl34 "" etcdctl34=go.etcd.io/etcd/etcdctl
 }
 
 benchmark() {
-    compile benchmark 1.24 "" benchmark=go.etcd.io/etcd/v3/tools/benchmark
+    compile benchmark "" benchmark=go.etcd.io/etcd/v3/tools/benchmark
 }
 
 # In etcd's module, so that it uses the same version of the client.
 kube_client() (
     stamp_name=kube-client
-    compile etcd 1.26 "" kube-client=./kube-client
+    compile etcd "" kube-client=./kube-client
 )
 
 kube() {
     version=k8s.io/component-base/version
-    compile kube 1.26 "-X $version.gitVersion=v1.37.2 -X $version.gitMajor=1 -X $version.gitMinor=37" \
+    compile kube "-X $version.gitVersion=v1.37.2 -X $version.gitMajor=1 -X $version.gitMinor=37" \
         kube-apiserver=k8s.io/kubernetes/cmd/kube-apiserver \
         kube-controller-manager=k8s.io/kubernetes/cmd/kube-controller-manager \
         kube-scheduler=k8s.io/kubernetes/cmd/kube-scheduler \
@@ -95,24 +85,25 @@ kube() {
 }
 
 etcd34() {
-    compile etcd34 1.24 "" etcd34=go.etcd.io/etcd
+    compile etcd34 "" etcd34=go.etcd.io/etcd
 }
 
 etcd35() {
-    compile etcd35 1.26 "" etcd35=go.etcd.io/etcd/server/v3
+    compile etcd35 "" etcd35=go.etcd.io/etcd/server/v3
 }
 
 etcd36() {
-    compile etcd36 1.24 "" etcd36=go.etcd.io/etcd/server/v3
+    compile etcd36 "" etcd36=go.etcd.io/etcd/server/v3
 }
 
 # With SQLite's C library, as in k3s. A subshell keeps the settings from the other parts.
 kine() (
     cgo=1
     export CGO_CFLAGS=-O2 GOFLAGS=-tags=netgo,osusergo
-    compile kine 1.26.5 "" kine=github.com/k3s-io/kine
+    compile kine "" kine=github.com/k3s-io/kine
 )
 
+command -v go >/dev/null || fail "go is missing: install Go 1.27 or later (https://go.dev/dl/)"
 mkdir -p "$bin"
 [ $# -gt 0 ] || set -- etcd etcdctl34 benchmark
 for part in "$@"; do

@@ -1,6 +1,9 @@
 module bramble/oracle/benchmark
 
-go 1.24.0
+go 1.27.0
+
+// The run-time defaults of the Go release that the upstream module names.
+godebug default=go1.24
 
 tool go.etcd.io/etcd/v3/tools/benchmark
 

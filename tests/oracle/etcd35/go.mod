@@ -1,6 +1,9 @@
 module bramble/oracle/etcd35
 
-go 1.26.0
+go 1.27.0
+
+// The run-time defaults of the Go release that the upstream module names.
+godebug default=go1.26
 
 tool go.etcd.io/etcd/server/v3
 

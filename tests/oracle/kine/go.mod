@@ -1,6 +1,9 @@
 module bramble/oracle/kine
 
-go 1.26.5
+go 1.27.0
+
+// The run-time defaults of the Go release that the upstream module names.
+godebug default=go1.26
 
 tool github.com/k3s-io/kine
 

@@ -1,6 +1,9 @@
 module bramble/oracle/kube
 
-go 1.26.0
+go 1.27.0
+
+// The run-time defaults of the Go release that the upstream module names.
+godebug default=go1.26
 
 tool (
 	k8s.io/kubernetes/cmd/kube-apiserver
