@@ -130,7 +130,7 @@ fn bytes_of(words: &[u64]) -> Vec<u8> {
 }
 
 fn words_of(bytes: &[u8]) -> impl Iterator<Item = u64> + '_ {
-    bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("eight bytes")))
+    bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes)
 }
 
 pub fn digest_of(data: &[u8]) -> u64 {

@@ -394,14 +394,9 @@ impl World {
         let sure = !std::mem::take(&mut machine.mid_write);
         let incarnation = machine.incarnation;
         let core_seed = digest(&[self.seed, id, incarnation]);
-        machine.durable = match Member::start(id, core_seed, found, &machine.durable, sure) {
-            Ok(member) => {
-                let model = member.log().clone();
-                machine.running = Some(member);
-                model
-            }
-            Err(why) => return Err(why),
-        };
+        let member = Member::start(id, core_seed, found, &machine.durable, sure)?;
+        machine.durable = member.log().clone();
+        machine.running = Some(member);
         machine.disk_is_busy = false;
         let tick = 1 + self.rng.below(TICK);
         let checkpoint = self.rng.between(TICK, ELECTION);

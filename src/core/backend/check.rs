@@ -381,7 +381,7 @@ pub(super) struct FreeList {
 impl FreeList {
     /// Adds a record: a length followed by page numbers in descending order (LMDB's `MDB_IDL`).
     pub fn add(&mut self, txn: u64, record: &[u8]) {
-        let mut words = record.chunks_exact(WORD).map(|word| word_at(word, 0));
+        let mut words = record.as_chunks::<WORD>().0.iter().map(|word| word_at(word, 0));
         let len = words.next().unwrap_or(0);
         let start = self.pages.len();
         self.pages.extend(words.take(len as usize));

@@ -51,7 +51,7 @@ impl Backup {
         let mut live: BTreeMap<String, Option<Bootstrap>> = BTreeMap::new();
         check_rows(&self.database, progress, &mut |row| {
             if let Some(data) = Bootstrap::parse(row.key, row.value, row.mod_revision) {
-                live.insert(data.key.clone(), Some(data).filter(|_| !row.is_tombstone()));
+                live.insert(data.key.clone(), (!row.is_tombstone()).then_some(data));
             }
         })?;
         Ok(live.into_values().flatten().max())

@@ -368,7 +368,7 @@ impl Client {
     }
 
     fn handle_settings(&mut self, payload: &[u8]) {
-        for pair in payload.chunks_exact(6) {
+        for pair in payload.as_chunks::<6>().0 {
             let value = u32_at(pair, 2);
             match u16::from_be_bytes([pair[0], pair[1]]) {
                 setting::HEADER_TABLE_SIZE => self.encoder.set_max_size(value as usize),

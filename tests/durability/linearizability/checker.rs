@@ -401,7 +401,8 @@ mod tests {
                     let call = random.below(12);
                     let value = random.below(3) as u8;
                     let other = random.below(3) as u8;
-                    let returned = Some(call + 1 + random.below(6)).filter(|_| random.below(5) > 0);
+                    let end = call + 1 + random.below(6);
+                    let returned = (random.below(5) > 0).then_some(end);
                     let action = match random.below(3) {
                         0 => Write(value),
                         1 => Read(value),

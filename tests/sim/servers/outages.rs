@@ -105,8 +105,8 @@ impl World {
                 let raft = world.machines[id].running.as_ref()?.server.raft()?;
                 let is_current =
                     raft.applied() == raft.last().index && raft.last().term == raft.term();
-                Some((raft.leader()?, raft.last()))
-                    .filter(|_| is_current && !world.is_being_replaced(*id))
+                (is_current && !world.is_being_replaced(*id))
+                    .then_some((raft.leader()?, raft.last()))
             };
             world.machines.keys().all(|id| position(id).is_some() && position(id) == position(&1))
         });

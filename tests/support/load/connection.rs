@@ -320,7 +320,7 @@ impl Connection {
     }
 
     fn settings(&mut self, payload: &[u8]) -> io::Result<()> {
-        for setting in payload.chunks_exact(6) {
+        for setting in payload.as_chunks::<6>().0 {
             let value = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
             match setting[1] {
                 3 => self.max_streams = value,

@@ -155,7 +155,7 @@ impl<'v> Past<'v> {
         } else {
             server.history(&keys, last, &mut |write| self.add_write(&write))?
         };
-        self.versions.end_pass(&[first..=last]);
+        self.versions.end_pass(std::slice::from_ref(&(first..=last)));
         if !continues && let Source::Server(server) = server {
             // The span may have grown beyond the revisions that were read.
             let deferred = server.deferred_span();

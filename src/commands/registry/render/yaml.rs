@@ -107,7 +107,7 @@ impl Writer<'_> {
 
     /// Writes a string in the simplest style that preserves it.
     fn string(&mut self, text: &str, indent: usize, may_fold: bool) {
-        if is_plain(text, [b' ']) && !is_typed(text) && !has_indicator(text) {
+        if is_plain(text, *b" ") && !is_typed(text) && !has_indicator(text) {
             return self.write(text);
         }
         let needs_escapes = text.contains(|c| c != '\n' && is_unprintable(c));

@@ -351,7 +351,7 @@ impl<H> Connection<H> {
             return connection_error(Reason::FRAME_SIZE_ERROR, "SETTINGS with an invalid length");
         }
         let mut window = self.initial_window;
-        for pair in payload.chunks_exact(6) {
+        for pair in payload.as_chunks::<6>().0 {
             let value = u32_at(pair, 2);
             match u16::from_be_bytes([pair[0], pair[1]]) {
                 setting::HEADER_TABLE_SIZE => self.encoder.set_max_size(value as usize),

@@ -80,7 +80,7 @@ impl Checksum {
         let word = |pair: &[u8], offset| {
             if is_big_endian { u32_at(pair, offset) } else { u32_at(pair, offset).swap_bytes() }
         };
-        Checksum(bytes.chunks_exact(8).fold(self.0, |[first, second], pair| {
+        Checksum(bytes.as_chunks::<8>().0.iter().fold(self.0, |[first, second], pair| {
             let first = first.wrapping_add(word(pair, 0)).wrapping_add(second);
             [first, second.wrapping_add(word(pair, 4)).wrapping_add(first)]
         }))

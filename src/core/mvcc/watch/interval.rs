@@ -120,10 +120,9 @@ fn insert<T>(link: Link<T>, interval: Interval, value: T) -> Box<Node<T>> {
 /// Returns the subtree without `interval`, and the removed node.
 fn remove<T>(link: Link<T>, interval: &Interval) -> (Link<T>, Link<T>) {
     let Some(mut node) = link else { return (None, None) };
-    let removed;
-    match interval.cmp(&node.interval) {
-        Ordering::Less => (node.left, removed) = remove(node.left.take(), interval),
-        Ordering::Greater => (node.right, removed) = remove(node.right.take(), interval),
+    let side = match interval.cmp(&node.interval) {
+        Ordering::Less => &mut node.left,
+        Ordering::Greater => &mut node.right,
         Ordering::Equal => {
             let rest = match (node.left.take(), node.right.take()) {
                 (None, side) | (side, None) => side,
@@ -135,7 +134,9 @@ fn remove<T>(link: Link<T>, interval: &Interval) -> (Link<T>, Link<T>) {
             };
             return (rest, Some(node));
         }
-    }
+    };
+    let (rest, removed) = remove(side.take(), interval);
+    *side = rest;
     (Some(node.balanced()), removed)
 }
 
