@@ -71,11 +71,11 @@ clean: ## Remove the build output
 	$(CARGO) clean
 
 toolchain:
-	@command -v $(CARGO) >/dev/null || { echo "cargo is missing: install Rust 1.95 or later (https://rustup.rs)"; exit 1; }
+	@command -v $(CARGO) >/dev/null || { echo "cargo is missing: install Rust 1.100 or later (https://rustup.rs)"; exit 1; }
 	@command -v cc >/dev/null || { echo "a C compiler is missing (LMDB is written in C): install gcc or clang"; exit 1; }
 
 toolchain-go:
-	@command -v go >/dev/null || { echo "go is missing: these tests build etcd, which needs Go 1.26 or later. make test needs no Go"; exit 1; }
+	@command -v go >/dev/null || { echo "go is missing: these tests build etcd, which needs Go 1.27 or later. make test needs no Go"; exit 1; }
 
 include tests/released.mk tests/suites.mk tests/bench/bench.mk package/release.mk
 

@@ -12,7 +12,7 @@ command=${3:-zigbuild}
 out=${CARGO_TARGET_DIR:-$root/target}
 tools=$out/cross/tools
 # The compiler with which the unstable `-Zbuild-std` is known to work.
-build_std_rustc=1.95
+build_std_rustc=1.100
 
 fail() {
     echo "cross/build.sh: $*" >&2

@@ -27,11 +27,15 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache-dependency-path: tests/oracle/*/go.sum
       - name: Install the Rust release that Cargo.toml names
         run: |
-          rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml).0
+          rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$rust" --profile minimal --component rustfmt,clippy --no-self-update
           echo "RUSTUP_TOOLCHAIN=$rust" >>"$GITHUB_ENV"
+      - name: Install GCC
+        run: |
+          "$CONDA/bin/conda" create -y -q -p "$RUNNER_TEMP/gcc" --override-channels -c conda-forge gcc=16
+          echo "$RUNNER_TEMP/gcc/bin" >>"$GITHUB_PATH"
       - run: make check test-all
