@@ -158,7 +158,7 @@ pub fn lock(file: &File, path: &Path) -> Result<(), Fault> {
 
 /// The directory that contains `path`, which may be a bare file name.
 pub fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent().filter(|parent| !parent.is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Makes the entries of `dir` durable.

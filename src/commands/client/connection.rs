@@ -189,7 +189,7 @@ impl Connection {
                     .request("GET", "/version", "*/*")
                     .await
                     .map(drop)
-                    .or_else(|failure| self.has_received.then_some(()).ok_or(failure))?,
+                    .or_else(|failure| self.has_received.ok_or(failure))?,
             }
         }
         Ok(())
@@ -524,7 +524,7 @@ fn unescape(text: &str) -> String {
             }
         }
     }
-    String::from_utf8_lossy(&plain).into_owned()
+    String::from_utf8_lossy_owned(plain)
 }
 
 impl CallState {

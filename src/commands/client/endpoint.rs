@@ -48,9 +48,7 @@ impl Endpoint {
     /// Parses an endpoint. An invalid address is reported only when connecting.
     pub fn parse(text: &str) -> Endpoint {
         let (scheme, rest) = match text.split_once(':') {
-            Some((scheme @ ("unix" | "unixs"), rest)) => {
-                (scheme, rest.strip_prefix("//").unwrap_or(rest))
-            }
+            Some((scheme @ ("unix" | "unixs"), rest)) => (scheme, rest.trim_prefix("//")),
             _ => text.split_once("://").unwrap_or(("", text)),
         };
         let tls = match scheme.to_ascii_lowercase().as_str() {

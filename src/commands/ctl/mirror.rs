@@ -86,7 +86,7 @@ struct Mirror {
 
 impl Mirror {
     fn key(&self, key: &[u8]) -> Bytes {
-        [&self.new_prefix, key.strip_prefix(&*self.prefix).unwrap_or(key)].concat().into()
+        [&self.new_prefix, key.trim_prefix(&*self.prefix)].concat().into()
     }
 
     async fn add(&mut self, request: Request, bytes: usize) -> Result<(), Failure> {

@@ -147,10 +147,7 @@ fn stdin() -> Receiver<String> {
     let (sender, receiver) = channel::bounded(1);
     thread::spawn(move || {
         for line in std::io::stdin().lock().split(b'\n').map_while(Result::ok) {
-            if sender
-                .send_blocking(lossless::encode(line.strip_suffix(b"\r").unwrap_or(&line)))
-                .is_err()
-            {
+            if sender.send_blocking(lossless::encode(line.trim_suffix(b"\r"))).is_err() {
                 return;
             }
         }

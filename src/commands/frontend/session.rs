@@ -226,7 +226,7 @@ pub fn show(response: &dyn Printable, out: &mut Output) -> Result<(), Exit> {
     let unsupported = || format.unsupported();
     match format {
         Format::Simple => response.simple(out),
-        Format::Fields => response.fields(out).then_some(()).ok_or_else(unsupported)?,
+        Format::Fields => response.fields(out).ok_or_else(unsupported)?,
         Format::Json => response.json(out),
         Format::Protobuf => out.bytes(&response.protobuf().ok_or_else(unsupported)?),
         Format::Table => out.line(response.table().ok_or_else(unsupported)?),

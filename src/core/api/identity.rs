@@ -40,5 +40,5 @@ pub(crate) fn try_identify(
 
 fn token(metadata: &dyn Metadata) -> Option<&[u8]> {
     let token = metadata.get("token").or_else(|| metadata.get("authorization"))?;
-    Some(token.strip_prefix(b"Bearer ").unwrap_or(token))
+    Some(token.trim_prefix(b"Bearer "))
 }

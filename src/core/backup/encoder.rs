@@ -29,7 +29,7 @@ impl Compression {
     /// The compression that a file name asks for, before any `.age`.
     pub fn of_name(path: &Path) -> Compression {
         let name = path.as_os_str().as_encoded_bytes();
-        match name.strip_suffix(b".age").unwrap_or(name) {
+        match name.trim_suffix(b".age") {
             name if name.ends_with(b".gz") => Compression::Gzip,
             name if name.ends_with(b".zip") => Compression::Zip,
             _ => Compression::None,

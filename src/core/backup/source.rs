@@ -53,7 +53,7 @@ impl Source {
 
     /// Classifies a path. One that does not exist is a file, which fails when it is opened.
     pub fn at(path: &Path) -> Result<Source, Fault> {
-        if path == Path::new(STANDARD_STREAM) || path.as_os_str().is_empty() {
+        if path == Path::new(STANDARD_STREAM) || path.is_empty() {
             return Ok(Source::Stream(path.to_owned()));
         }
         check_responds(path)?;
@@ -171,6 +171,6 @@ impl fmt::Display for Source {
             Source::File(destination, name) => destination.locate(name),
             Source::Store(path) | Source::Stream(path) => path.display().to_string(),
         };
-        formatter.write_str(&crate::escape::text(text.strip_prefix("./").unwrap_or(&text)))
+        formatter.write_str(&crate::escape::text(text.trim_prefix("./")))
     }
 }

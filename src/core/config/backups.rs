@@ -130,7 +130,7 @@ impl Backups {
                 .map(|text| include(text, env))
                 .collect::<Result<_, _>>()?,
         };
-        if backups.bucket.is_some() || !backups.dir.as_os_str().is_empty() {
+        if backups.bucket.is_some() || !backups.dir.is_empty() {
             return Ok(Some(backups));
         }
         let has_contents = !backups.recipients.is_empty() || !backups.includes.is_empty();

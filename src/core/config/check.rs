@@ -379,7 +379,7 @@ fn auto_compaction(
 ) -> Result<AutoCompaction, String> {
     let text =
         raw.auto_compaction_retention.as_deref().filter(|text| !text.is_empty()).unwrap_or("0");
-    let digits = text.strip_prefix('+').unwrap_or(text);
+    let digits = text.trim_prefix('+');
     let number =
         digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse::<i64>().ok()).flatten();
     let amount = match number {

@@ -258,7 +258,7 @@ fn flag_of(key: &str) -> Option<(String, Lookup)> {
 /// Whether etcd reads this key only inside `client-transport-security` or
 /// `peer-transport-security`.
 fn is_tls_key(key: &str) -> bool {
-    let key = key.strip_prefix("peer-").unwrap_or(key);
+    let key = key.trim_prefix("peer-");
     const SECURITY: [&str; 11] = [
         "auto-tls",
         "cert-allowed-cn",

@@ -164,10 +164,7 @@ fn resolve_output(output: String, notices: &mut Vec<Notice>) -> String {
             );
             "stderr".into()
         }
-        _ => match output
-            .strip_prefix("file://")
-            .map(|url| url.strip_prefix("localhost").unwrap_or(url))
-        {
+        _ => match output.strip_prefix("file://").map(|url| url.trim_prefix("localhost")) {
             Some(path) if path.starts_with('/') => {
                 lossless::encode(lossless::url_path(path).as_os_str().as_encoded_bytes())
             }

@@ -221,7 +221,7 @@ fn plain(text: &str) -> Node {
 
 /// Parses a Go integer literal or a float.
 fn number(text: &str) -> Option<Node> {
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let digits = text.trim_prefix(['-', '+']);
     if !digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         return None;
     }

@@ -87,7 +87,7 @@ impl Mount {
 }
 
 fn text(field: &[u8]) -> String {
-    String::from_utf8_lossy(&unescape(field)).into_owned()
+    String::from_utf8_lossy_owned(unescape(field))
 }
 
 /// Both tables write a space, a tab, a newline and a backslash in octal, as in `\040`.

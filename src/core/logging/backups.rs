@@ -42,8 +42,7 @@ impl Backups {
         let name = log_file.file_name().unwrap_or_default().as_bytes();
         let (stem, extension) =
             name.split_at(name.iter().rposition(|byte| *byte == b'.').unwrap_or(name.len()));
-        let dir =
-            log_file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let dir = log_file.parent().filter(|dir| !dir.is_empty()).unwrap_or(Path::new("."));
         Backups {
             dir: dir.to_owned(),
             prefix: [stem, b"-"].concat(),

@@ -13,7 +13,6 @@
 pub(crate) mod wakeups;
 
 use std::cell::OnceCell;
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
@@ -134,7 +133,7 @@ impl Poller {
             current.set(self.clone()).unwrap_or_else(|_| panic!("a thread has one poller"))
         });
         let waker = Waker::from(self.waker.clone());
-        let mut tasks = pin!(executor.run(pending::<Infallible>()));
+        let mut tasks = pin!(executor.run(pending::<!>()));
         let mut events = Vec::with_capacity(MAX_EVENTS);
         loop {
             self.waker.notified.store(false, Ordering::SeqCst);

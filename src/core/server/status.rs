@@ -1,6 +1,5 @@
 //! Status that the event loop publishes for request handlers on other threads.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -117,7 +116,7 @@ impl RaftStatus {
 /// Notifies waiters while a condition holds. Costs nothing otherwise.
 pub(super) struct Latch {
     /// Closing the channel is the notification. A reset creates a new one.
-    channel: Mutex<(Option<Sender<Infallible>>, Receiver<Infallible>)>,
+    channel: Mutex<(Option<Sender<!>>, Receiver<!>)>,
 }
 
 impl Default for Latch {
@@ -143,11 +142,11 @@ impl Latch {
     }
 
     /// A channel that is closed by [`Latch::notify`].
-    pub fn waiter(&self) -> Receiver<Infallible> {
+    pub fn waiter(&self) -> Receiver<!> {
         self.lock().1.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Option<Sender<Infallible>>, Receiver<Infallible>)> {
+    fn lock(&self) -> MutexGuard<'_, (Option<Sender<!>>, Receiver<!>)> {
         self.channel.lock().expect("a panic aborts the process")
     }
 }
@@ -160,12 +159,12 @@ pub(super) struct Lifecycle {
     hash_mismatch: Mutex<Option<String>>,
     incomparable: Mutex<Vec<MemberId>>,
     is_removed: AtomicBool,
-    stopping: Receiver<Infallible>,
+    stopping: Receiver<!>,
 }
 
 impl Lifecycle {
     /// Closing or dropping the returned sender signals the start of shutdown.
-    pub fn new() -> (Lifecycle, Sender<Infallible>) {
+    pub fn new() -> (Lifecycle, Sender<!>) {
         let (sender, stopping) = channel::bounded(1);
         (
             Lifecycle {

@@ -5,7 +5,6 @@
 mod network;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -42,7 +41,7 @@ pub struct Stepped {
     shared: Arc<Shared>,
     pending: Arc<PendingIo>,
     guard: Option<Guard>,
-    _stopping: smol::channel::Sender<Infallible>,
+    _stopping: smol::channel::Sender<!>,
 }
 
 /// The I/O that the event loop has submitted and the caller has not yet run.

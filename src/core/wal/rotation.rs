@@ -193,8 +193,7 @@ pub(super) fn first_segment(
     }
     disk.rename(&unfinished, &path).map_err(|error| Fault::io("rename", &unfinished, &error))?;
     if !options.no_fsync {
-        let parent =
-            dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = dir.parent().filter(|parent| !parent.is_empty()).unwrap_or(Path::new("."));
         for dir in [dir, parent] {
             disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
         }

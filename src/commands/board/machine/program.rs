@@ -12,5 +12,5 @@ pub fn output(command: &mut Command) -> Result<String> {
     if !output.status.success() {
         return Err(failure(String::from_utf8_lossy(&output.stderr).trim()));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(String::from_utf8_lossy_owned(output.stdout))
 }

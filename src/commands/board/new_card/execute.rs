@@ -182,7 +182,7 @@ fn put_back(set: &FileSet) -> Result<()> {
         let mut path = carried.path().to_owned();
         if *action == FileAction::Extract {
             folder::create_dir(RESTORE_DIR, 0o700)?;
-            path = Path::new(OTHER_FILES).join(path.strip_prefix("/").unwrap_or(&path));
+            path = Path::new(OTHER_FILES).join(path.trim_prefix("/"));
         }
         file::write(&path, carried)?;
     }

@@ -171,7 +171,7 @@ fn describe_start(unit: &Unit) -> Finding {
     let phase = Some(unit.property("StatusText"))
         .filter(|text| !text.is_empty())
         .unwrap_or("no progress reported yet");
-    let phase = phase.strip_prefix(STARTING_STATUS).unwrap_or(phase);
+    let phase = phase.trim_prefix(STARTING_STATUS);
     let restarts = match unit.property("NRestarts") {
         "" | "0" => String::new(),
         count => {

@@ -45,7 +45,7 @@ fn underscores_separate_digits(text: &[u8]) -> bool {
 }
 
 fn without_sign(text: &str) -> &str {
-    text.strip_prefix(['+', '-']).unwrap_or(text)
+    text.trim_prefix(['+', '-'])
 }
 
 fn is_number(text: &str) -> bool {

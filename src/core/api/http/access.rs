@@ -146,7 +146,7 @@ fn is_own_host(host: &str, advertised: &[String], machine: &str) -> bool {
     if host.is_empty() || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
         return true;
     }
-    let name = host.strip_suffix('.').unwrap_or(host);
+    let name = host.trim_suffix('.');
     let short = machine.split('.').next().unwrap_or(machine);
     let mdns = format!("{short}.local");
     let mut own = ["localhost", machine, short, &mdns]

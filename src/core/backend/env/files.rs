@@ -36,7 +36,7 @@ pub(super) fn remove_temporary_files(path: &Path) -> Result<(), Fault> {
         else {
             continue;
         };
-        let rest = rest.strip_suffix("-lock").unwrap_or(rest);
+        let rest = rest.trim_suffix("-lock");
         if rest.starts_with('.') && (rest.ends_with(".new") || rest.ends_with(".compact")) {
             remove_if_exists(&temporary).map_err(|e| Fault::io("remove", &temporary, &e))?;
         }

@@ -68,7 +68,7 @@ impl Piece {
 
 /// A name without `.age`, so that a chain stays whole if the operator decrypts its files.
 pub fn plain_name(name: &str) -> &str {
-    name.strip_suffix(".age").unwrap_or(name)
+    name.trim_suffix(".age")
 }
 
 /// A full backup and the pieces of its log, if it has one.

@@ -69,7 +69,7 @@ impl At {
 
 /// Parses `10m`, `1h30min` or `2 hours ago`. Months have no fixed length, so `1M` is refused.
 fn parse_age(text: &str) -> Option<Duration> {
-    let words = text.strip_suffix("ago").unwrap_or(text).split_whitespace();
+    let words = text.trim_suffix("ago").split_whitespace();
     let mut units = String::new();
     for word in words {
         if units.ends_with(|c: char| c.is_ascii_digit()) && !word.starts_with(char::is_alphabetic) {

@@ -126,7 +126,7 @@ impl Host {
     /// The name without its `.local` suffix, if it has one.
     pub(crate) fn local_name(&self) -> Option<&str> {
         let Host::Name(name) = self else { return None };
-        let (prefix, domain) = name.strip_suffix('.').unwrap_or(name).rsplit_once('.')?;
+        let (prefix, domain) = name.trim_suffix('.').rsplit_once('.')?;
         domain.eq_ignore_ascii_case("local").then_some(prefix)
     }
 }

@@ -128,7 +128,7 @@ fn is_wildcard(host: &str) -> bool {
 
 /// Whether the DNS SAN `host`, which may be a wildcard, matches `name`.
 fn matches_san(name: &str, host: &str) -> bool {
-    let name = name.strip_suffix('.').unwrap_or(name);
+    let name = name.trim_suffix('.');
     if is_wildcard(host) { name.ends_with(&host[1..]) } else { name == host }
 }
 

@@ -3,7 +3,6 @@
 //! hyper ends the connection when the client closes it, which drops the request's handler. It
 //! misses that while it holds bytes beyond the current request, so [`HyperIo`] checks too.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -107,7 +106,7 @@ async fn serve_requests(
 ) -> hyper::Result<()> {
     let service = service_fn(|request| {
         let connection = connection.clone();
-        async move { Ok::<_, Infallible>(connection.respond(request).await) }
+        async move { Ok::<_, !>(connection.respond(request).await) }
     });
     let timers = &connection.conn.timers;
     let mut settings = http1::Builder::new();

@@ -165,7 +165,7 @@ impl DataDir {
         dirs.sort_unstable();
         dirs.dedup();
         for dir in dirs.into_iter().rev() {
-            let named = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+            let named = if dir.is_empty() { Path::new(".") } else { dir };
             match disk.sync_dir(named) {
                 Ok(()) => {}
                 Err(error) if dir.starts_with(&self.root) || dir.starts_with(&self.wal) => {

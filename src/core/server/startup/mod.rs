@@ -86,7 +86,6 @@ mod tuning;
 mod wait;
 
 use std::cell::OnceCell;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread::{self, JoinHandle};
@@ -124,8 +123,8 @@ pub struct Server {
     handle: Handle,
     shared: Arc<Shared>,
     thread: JoinHandle<Result<(), Fault>>,
-    ended: smol::channel::Receiver<Infallible>,
-    stopping: smol::channel::Sender<Infallible>,
+    ended: smol::channel::Receiver<!>,
+    stopping: smol::channel::Sender<!>,
 }
 
 impl Server {
@@ -239,7 +238,7 @@ impl Server {
         let thread = thread::Builder::new()
             .name("loop".into())
             .spawn(move || {
-                let _end: smol::channel::Sender<Infallible> = end;
+                let _end: smol::channel::Sender<!> = end;
                 EventLoop::new(parts).run()
             })
             .map_err(|e| Fault::new(format!("cannot start the event loop thread: {e}")))?;
@@ -337,6 +336,6 @@ fn start_write_statistics(shared: &Shared) {
 }
 
 /// Nothing is ever sent: closing the channel is the signal.
-async fn until_closed(channel: smol::channel::Receiver<Infallible>) {
+async fn until_closed(channel: smol::channel::Receiver<!>) {
     let _ = channel.recv().await;
 }

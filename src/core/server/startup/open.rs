@@ -1,6 +1,5 @@
 //! Loads a member's state from its data directory and builds its components.
 
-use std::convert::Infallible;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +54,7 @@ pub(crate) struct Opened {
     pub locks: Vec<fs::File>,
     pub shared: Arc<Shared>,
     /// Closing this signals the start of shutdown.
-    pub stopping: smol::channel::Sender<Infallible>,
+    pub stopping: smol::channel::Sender<!>,
     /// Present if the member must watch for a rival while it runs.
     pub guard: Option<Guard>,
 }

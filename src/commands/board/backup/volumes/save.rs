@@ -108,7 +108,7 @@ impl Job {
         command.args(excluded.iter().map(|path| format!("--exclude={}", restic::pattern(path))));
         let finished = restic::execute(command.arg(dir), &|_| self.spare_bytes() == Some(0))?;
         let mut lines = finished.output.lines();
-        let id = lines.find_map(|line| line.strip_prefix("snapshot ")?.strip_suffix(" saved"));
+        let id = lines.find_map(|line| line.strip_circumfix("snapshot ", " saved"));
         let (Some(id), Some(code @ (0 | SOME_UNREAD))) = (id, finished.code) else {
             return if finished.was_stopped {
                 Ok(Err(self.lack_of_space()))

@@ -185,7 +185,7 @@ fn has_mounted(proc_dir: &Path, volume: &Path, mounts: &Mounts) -> bool {
     let Some(own) = above.max_by_key(|mount| mount.point.components().count()) else {
         return false;
     };
-    let root = own.root.join(volume.strip_prefix(&own.point).unwrap_or(volume));
+    let root = own.root.join(volume.trim_prefix(&own.point));
     // A container that mounts the host's root also sees the kubelet's mounts for all other Pods.
     let is_kubelets = |mount: &Mount| {
         let point = mount.point.to_string_lossy();

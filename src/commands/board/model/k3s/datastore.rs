@@ -103,7 +103,7 @@ fn parent_is_dangling(path: &Path) -> bool {
 fn sqlite_path(settings: &Settings, endpoint: &str) -> Option<PathBuf> {
     let source = endpoint.strip_prefix(SQLITE_ENDPOINT)?;
     let file = source.split('?').next().unwrap_or_default();
-    let file = file.strip_prefix("file:").unwrap_or(file);
+    let file = file.trim_prefix("file:");
     Some(settings.server_dir().join(if file.is_empty() { "db/state.db" } else { file }))
 }
 

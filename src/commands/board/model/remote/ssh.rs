@@ -172,7 +172,7 @@ impl Ssh {
             ));
         }
         if status.success() {
-            Ok(String::from_utf8_lossy(&output).into_owned())
+            Ok(String::from_utf8_lossy_owned(output))
         } else {
             Err(describe(status, host))
         }

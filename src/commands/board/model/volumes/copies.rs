@@ -269,7 +269,7 @@ impl Snapshot {
 
     /// The name of the board, if the snapshot is one of Bramble's that has all its files.
     fn board(&self) -> Option<&str> {
-        let board = self.hostname.strip_prefix(HOST_PREFIX).unwrap_or(&self.hostname);
+        let board = self.hostname.trim_prefix(HOST_PREFIX);
         (self.has_tag(COMPLETE) || self.has_tag(IN_USE)).then_some(board)
     }
 }

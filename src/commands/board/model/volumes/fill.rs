@@ -285,7 +285,7 @@ impl Attempt<'_> {
 
     /// The place of a `path` of the snapshot in the staging directory.
     fn staged(&self, path: &Path) -> PathBuf {
-        self.staging.join(path.strip_prefix("/").unwrap_or(path))
+        self.staging.join(path.trim_prefix("/"))
     }
 
     fn spare_bytes(&self) -> u64 {

@@ -200,7 +200,7 @@ fn interrupt(restic: &Child) {
 fn relay(stderr: impl Read) -> Vec<String> {
     let mut messages = Vec::new();
     for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy(&line).into_owned();
+        let line = String::from_utf8_lossy_owned(line);
         if !line.trim().is_empty() {
             eprintln_lossy!("{}", bramble_core::escape::text(&line));
             messages.extend((messages.len() < MAX_MESSAGES).then_some(line));

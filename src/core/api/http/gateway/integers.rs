@@ -126,10 +126,10 @@ fn replacement(token: &[u8], kind: Option<&Kind>) -> Result<Option<String>, Stri
 /// The value of a JSON number (RFC 8259 §6), if it is whole and fits into an `i64` or a `u64`.
 fn parse(number: &str) -> Option<i128> {
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let unsigned = number.strip_prefix('-').unwrap_or(number);
+    let unsigned = number.trim_prefix('-');
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
-    let exponent_digits = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+    let exponent_digits = exponent.trim_prefix(['+', '-']);
     if ![whole, fraction, exponent_digits].into_iter().all(is_digits)
         || whole.len() > 1 && whole.starts_with('0')
     {

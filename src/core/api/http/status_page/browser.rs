@@ -52,7 +52,7 @@ fn run(
         .output()
         .expect("start the browser");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 /// A small cluster after twenty hours, which has lost a board and is filling its quota.

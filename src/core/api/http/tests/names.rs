@@ -233,7 +233,7 @@ fn check_histogram(name: &str, family: &Family) {
             .samples
             .iter()
             .filter_map(|(series, count)| {
-                let bound = series.strip_prefix(&prefix)?.strip_suffix("\"}")?;
+                let bound = series.strip_circumfix(&prefix, "\"}")?;
                 Some((if bound == "+Inf" { f64::INFINITY } else { bound.parse().unwrap() }, *count))
             })
             .collect();

@@ -73,7 +73,7 @@ fn pss_hash(parameters: &Any<'_>) -> Option<Hash> {
     {
         return None;
     }
-    let fields = parameters.data.strip_suffix(DEFAULT_TRAILER).unwrap_or(parameters.data);
+    let fields = parameters.data.trim_suffix(DEFAULT_TRAILER);
     let (hash, last_arc) = match fields.last()? {
         32 => (Hash::Sha256, 1),
         48 => (Hash::Sha384, 2),

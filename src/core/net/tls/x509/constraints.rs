@@ -47,8 +47,7 @@ pub fn is_valid_name(name: &GeneralName<'_>) -> bool {
 
 /// Whether the base of a subtree is well-formed.
 pub fn is_valid_base(base: &GeneralName<'_>) -> bool {
-    let is_valid_suffix =
-        |domain: &str| domain != "." && is_valid_domain(domain.strip_prefix('.').unwrap_or(domain));
+    let is_valid_suffix = |domain: &str| domain != "." && is_valid_domain(domain.trim_prefix('.'));
     match base {
         GeneralName::RFC822Name(address) if address.contains('@') => mailbox(address).is_some(),
         GeneralName::DNSName(domain) | GeneralName::RFC822Name(domain) => is_valid_suffix(domain),

@@ -227,7 +227,7 @@ pub fn decode_text(tag: u8, content: &[u8]) -> Option<String> {
         0x16 => content.is_ascii(),
         // BMPString: UCS-2, with an optional terminator.
         0x1e => {
-            let (units, []) = content.strip_suffix(&[0, 0]).unwrap_or(content).as_chunks() else {
+            let (units, []) = content.trim_suffix(&[0, 0]).as_chunks() else {
                 return None;
             };
             let decode = |unit: &[u8; 2]| match u16::from_be_bytes(*unit) {

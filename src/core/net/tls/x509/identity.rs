@@ -57,7 +57,7 @@ fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
 /// A wildcard stands for exactly the first label. Names that are not valid host names match only
 /// literally.
 fn matches_host(pattern: &str, host: &str) -> bool {
-    let relative = host.strip_suffix('.').unwrap_or(host);
+    let relative = host.trim_suffix('.');
     let parent = pattern.strip_prefix("*.");
     if !is_host_name(relative) || !is_host_name(parent.unwrap_or(pattern)) {
         return !matches!(host, "" | ".") && pattern.eq_ignore_ascii_case(host);
