@@ -113,7 +113,7 @@ fn soak_every_stored_object_prints_as_in_kubectl() {
 
 /// Creates the samples, and waits until the controllers have written some of their status.
 fn create_samples(kubectl: &Kubectl) {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();
     let request = params.serialize_request(&key).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

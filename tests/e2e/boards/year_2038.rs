@@ -26,7 +26,7 @@ fn issue_client_certificate(
     from: i32,
     to: i32,
 ) {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(to, 1, 1));
     let (cert_file, key_file) = server.certs().unwrap().pair("client");
@@ -39,7 +39,11 @@ fn add_ca(server: &Server) -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "future-ca");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let ca = CertifiedIssuer::self_signed(
+        params,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap();
     let bundle = server.certs().unwrap().ca();
     fs::write(&bundle, fs::read_to_string(&bundle).unwrap() + &ca.pem()).unwrap();
     ca

@@ -33,7 +33,11 @@ fn prepare(network: &Network, scheme: &str, hosts: &[&str]) -> Vec<Server> {
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, "ca");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
+    let ca = CertifiedIssuer::self_signed(
+        ca,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap();
     let prepare_member = |index: usize| {
         let mut server = Server::builder()
             .ports(ports[index])
@@ -43,7 +47,7 @@ fn prepare(network: &Network, scheme: &str, hosts: &[&str]) -> Vec<Server> {
             .flag(format!("--initial-cluster={cluster}"))
             .prepare();
         if scheme == "https" {
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let certificate = CertificateParams::new([hosts[index].to_owned()])
                 .unwrap()
                 .signed_by(&key, &ca)

@@ -120,7 +120,7 @@ fn certificate_expires_and_is_renewed() {
     let server = Server::builder().security(Security::Mutual).start();
     let ca_file = server.certs().unwrap().ca();
     let original = fs::read_to_string(&ca_file).unwrap();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let trust_until = |not_after: std::time::SystemTime| {
         let mut ca = CertificateParams::default();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -341,7 +341,7 @@ impl Files {
         files.user("admin", "kubernetes-admin", Some("system:masters"));
         files.user("kube-controller-manager", "system:kube-controller-manager", None);
         files.user("kube-scheduler", "system:kube-scheduler", None);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         fs::write(files.path("sa.key"), key.serialize_pem()).unwrap();
         fs::write(files.path("sa.pub"), key.public_key_pem()).unwrap();
         files

@@ -90,7 +90,8 @@ impl Files {
     }
 
     fn create(&self, dir: &Path, hosts: &[String], years: Option<u32>) -> Result<(), String> {
-        let key = KeyPair::generate().map_err(|error| error.to_string())?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|error| error.to_string())?;
         let certificate =
             params(hosts, years)?.self_signed(&key).map_err(|error| error.to_string())?;
         DirBuilder::new()

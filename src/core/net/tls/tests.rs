@@ -37,7 +37,7 @@ impl TestCa {
     pub fn new() -> TestCa {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         TestCa { issuer: Issuer::new(params, key), pem }
     }
@@ -48,7 +48,7 @@ impl TestCa {
                 .unwrap();
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.serial_number = Some(SerialNumber::from(serial));
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap().pem();
         Pair { cert, key: key.serialize_pem() }
     }
@@ -430,11 +430,14 @@ fn ca_expires_without_a_reload() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = date_time_ymd(2030, 1, 1);
     let last_second = params.not_after.unix_timestamp().unsigned_abs();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut trusted = x509::TrustStore::default();
     trusted.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
     let leaf = CertificateParams::default()
-        .signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key))
+        .signed_by(
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            &Issuer::new(params, key),
+        )
         .unwrap();
     let verify = |secs| {
         let now =
@@ -614,6 +617,8 @@ fn auto_tls_generates_and_reuses_a_certificate() {
     let read = |name: &str| fs::read_to_string(fixtures.join(name)).unwrap();
     let first = read("cert.pem");
     assert_eq!(fs::metadata(fixtures.join("key.pem")).unwrap().permissions().mode() & 0o777, 0o600);
+    let key = KeyPair::from_pem(&read("key.pem")).unwrap();
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256, "the cheapest to sign with");
 
     let der = CertificateDer::from_pem_slice(first.as_bytes()).unwrap();
     let parsed = rustls::server::ParsedCertificate::try_from(&der).unwrap();
@@ -651,7 +656,7 @@ fn handshake_unnamed(acceptor: &Arc<TlsAcceptor>) -> bool {
 fn write_expired(dir: &Path) {
     let mut params = CertificateParams::default();
     params.not_after = date_time_ymd(2020, 1, 1);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     fs::write(dir.join("cert.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
     fs::write(dir.join("key.pem"), key.serialize_pem()).unwrap();
 }
@@ -748,7 +753,7 @@ fn peers_may_share_a_self_signed_certificate() {
     let mut params =
         CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let shared = Pair { cert: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() };
     files.write_pair(&shared);
     files.write("ca.pem", &shared.cert);

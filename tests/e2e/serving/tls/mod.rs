@@ -127,7 +127,7 @@ fn only_certificates_from_the_ca_are_accepted() {
 fn revoke(certificate: &Path) -> Vec<u8> {
     let der = CertificateDer::from_pem_file(certificate).unwrap();
     let serial = X509Certificate::from_der(&der).unwrap().1.raw_serial().to_vec();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
     ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let revoked = RevokedCertParams {
@@ -242,7 +242,7 @@ fn expiry_warnings_follow_the_files() {
     let mut server = Server::builder().security(Security::Mutual).prepare();
     let ca_file = server.certs().unwrap().ca();
     let original = fs::read_to_string(&ca_file).unwrap();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let trust_also = |cas: &[(i32, &str)]| {
         let more: String =
             cas.iter().map(|(days, name)| ca_expiring_in(*days, name, &key)).collect();

@@ -138,7 +138,7 @@ impl Authority {
 /// They expire with the CA, so nothing renews them, and the CA's key is not stored. [`check`] fails
 /// until all files are there.
 pub fn issue_for_loopback(dir: &Path) -> Result<()> {
-    let ca_key = KeyPair::generate().map_err(cannot_issue)?;
+    let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(cannot_issue)?;
     let ca = ca_params().self_signed(&ca_key).map_err(cannot_issue)?;
     let issuer = Issuer::new(ca_params(), ca_key);
     let mut member = params("localhost", &["localhost".into(), "127.0.0.1".into()])?;
@@ -203,7 +203,7 @@ fn load_or_generate_key(path: &Path) -> Result<KeyPair> {
 }
 
 fn generate_key(path: &Path) -> Result<KeyPair> {
-    let key = KeyPair::generate().map_err(cannot_issue)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(cannot_issue)?;
     folder::write(path, &key.serialize_pem())?;
     Ok(key)
 }
