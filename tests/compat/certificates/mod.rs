@@ -21,9 +21,23 @@ fn issue(cases: &[Case]) -> Vec<Issued> {
     cases.iter().map(|case| case.chain().issue()).collect()
 }
 
+/// The table with the oracle's verdicts.
+fn oracle_cases() -> Vec<Case> {
+    let mut cases = cases::all();
+    for case in &mut cases {
+        case.valid_as = case.oracle_valid_as.unwrap_or(case.valid_as);
+    }
+    cases
+}
+
 /// Presents each case in its `roles`, and fails with every verdict that differs from the table.
-fn assert_verdicts(server: PathBuf, client: PathBuf, roles: fn(&Case) -> &[Role]) -> Verifier {
-    let cases: Vec<_> = cases::all().into_iter().filter(|case| !roles(case).is_empty()).collect();
+fn assert_verdicts(
+    cases: Vec<Case>,
+    server: PathBuf,
+    client: PathBuf,
+    roles: fn(&Case) -> &[Role],
+) -> Verifier {
+    let cases: Vec<_> = cases.into_iter().filter(|case| !roles(case).is_empty()).collect();
     let chains = issue(&cases);
     let verifier = Verifier::start(server, client, &chains);
     let mut differences = Vec::new();
@@ -58,7 +72,7 @@ fn assert_loaded(server: PathBuf, client: PathBuf) {
 
 #[test]
 fn etcd_gives_the_verdicts_of_the_table() {
-    assert_verdicts(oracle("etcd"), oracle("etcdctl"), |case| case.quick_roles);
+    assert_verdicts(oracle_cases(), oracle("etcd"), oracle("etcdctl"), |case| case.quick_roles);
 }
 
 #[test]
@@ -66,7 +80,8 @@ fn bramble_gives_the_verdicts_of_the_table_and_logs_the_cause() {
     if is_etcd() {
         return;
     }
-    let bramble = assert_verdicts(under_test(), under_test(), |case| case.quick_roles);
+    let bramble =
+        assert_verdicts(cases::all(), under_test(), under_test(), |case| case.quick_roles);
     for case in cases::all() {
         let Some(logged) = case.logged else { continue };
         let in_json = format!("certificate \"CN={} {logged}", case.name).replace('"', "\\\"");
@@ -91,13 +106,13 @@ fn the_client_reaches_etcd_with_each_type_of_certificate() {
 #[test]
 #[ignore = "soak test: make soak SUITE=tls"]
 fn soak_etcd_gives_every_verdict_in_every_role() {
-    assert_verdicts(oracle("etcd"), oracle("etcdctl"), |_| &Role::ALL);
+    assert_verdicts(oracle_cases(), oracle("etcd"), oracle("etcdctl"), |_| &Role::ALL);
 }
 
 #[test]
 #[ignore = "soak test: make soak SUITE=tls"]
 fn soak_bramble_gives_every_verdict_in_every_role() {
     if !is_etcd() {
-        assert_verdicts(under_test(), under_test(), |_| &Role::ALL);
+        assert_verdicts(cases::all(), under_test(), under_test(), |_| &Role::ALL);
     }
 }

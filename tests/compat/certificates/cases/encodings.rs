@@ -71,7 +71,8 @@ fn fields() -> Vec<Case> {
         patched("PrintableString with a wildcard", |f| f.subject = common_name(0x13, b"*.home")),
         malformed("PrintableString with an underscore", |f| f.subject = common_name(0x13, b"p_i")),
         malformed("malformed UTF8String", |f| f.subject = common_name(0x0c, b"p\xef")),
-        malformed("UniversalString", |f| f.subject = common_name(0x1c, b"\0\0\0p")),
+        malformed("UniversalString", |f| f.subject = common_name(0x1c, b"\0\0\0p"))
+            .by_oracle_as(&Role::ALL),
         // Names are compared byte by byte.
         malformed("issuer in another string type", |f| {
             f.issuer = common_name(0x13, b"issuer in another string type root")

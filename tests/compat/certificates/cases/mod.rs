@@ -24,6 +24,8 @@ pub struct Case {
     change: Rc<dyn Fn(&mut Chain)>,
     /// The roles in which etcd accepts the chain.
     pub valid_as: &'static [Role],
+    /// The oracle's verdict, if that differs. It is built with a later Go than etcd's release.
+    pub oracle_valid_as: Option<&'static [Role]>,
     /// The roles in which the default suite presents the chain. The soak test uses all.
     pub quick_roles: &'static [Role],
     /// The text that Bramble logs after `certificate "CN={name} `, if it names a certificate.
@@ -42,6 +44,7 @@ fn valid(name: impl Into<String>, change: impl Fn(&mut Chain) + 'static) -> Case
         name,
         change,
         valid_as: all,
+        oracle_valid_as: None,
         quick_roles: all,
         logged: None,
         has_faulty_variants: false,
@@ -68,6 +71,10 @@ impl Case {
 
     fn only_as(self, valid_as: &'static [Role]) -> Case {
         Case { valid_as, ..self }
+    }
+
+    fn by_oracle_as(self, valid_as: &'static [Role]) -> Case {
+        Case { oracle_valid_as: Some(valid_as), ..self }
     }
 
     fn quick_as(self, quick_roles: &'static [Role]) -> Case {

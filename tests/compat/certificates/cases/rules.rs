@@ -61,7 +61,8 @@ fn shapes() -> Vec<Case> {
             .only_as(CLIENTS),
         valid("IPv4-mapped address", |c| {
             c.leaf.subject_alt_names = vec![SanType::IpAddress("::ffff:127.0.0.1".parse().unwrap())]
-        }),
+        })
+        .by_oracle_as(&[]),
         valid("no names", |c| c.leaf.subject_alt_names.clear()).only_as(CLIENTS),
     ]
 }
@@ -191,7 +192,7 @@ fn name_constraints() -> Vec<Case> {
         valid("range with host bits", |c| {
             constrain(&mut c.root, PERMITTED, &[(IP, &[127, 0, 0, 9, 255, 0, 0, 0])])
         }),
-        invalid("second range with host bits", |c| {
+        valid("second range with host bits", |c| {
             constrain(
                 &mut c.root,
                 PERMITTED,

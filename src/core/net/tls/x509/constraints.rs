@@ -70,8 +70,7 @@ pub fn is_permitted(name: &GeneralName<'_>, constraints: &NameConstraints<'_>) -
         _ => true,
     };
     let permitted = bases_of(constraints.permitted_subtrees.as_deref());
-    let permits = |base| Some(is_within(name, base)? && !is_overlooked(name, base, constraints));
-    let mut permitted = permitted.filter_map(permits).peekable();
+    let mut permitted = permitted.filter_map(|base| is_within(name, base)).peekable();
     let mut excluded = bases_of(constraints.excluded_subtrees.as_deref());
     is_comparable
         && (permitted.peek().is_none() || permitted.any(|is_within| is_within))
@@ -100,24 +99,6 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
         }
         _ => return None,
     })
-}
-
-/// Whether Go overlooks the permitted range `base`, which contains the address `name`.
-///
-/// Go sorts the ranges without clearing their host bits, and tries only the last one that does not
-/// follow the address, or else the first. It thus misses 127.0.0.9/8 for 127.0.0.1 if 10.0.0.0/8 is
-/// permitted too.
-fn is_overlooked(
-    name: &GeneralName<'_>,
-    base: &GeneralName<'_>,
-    constraints: &NameConstraints<'_>,
-) -> bool {
-    let (GeneralName::IPAddress(address), GeneralName::IPAddress(range)) = (name, base) else {
-        return false;
-    };
-    let precedes = |other: &GeneralName<'_>| matches!(other, GeneralName::IPAddress(other) if other.len() == range.len() && other < range);
-    **address < range[..address.len()]
-        && bases_of(constraints.permitted_subtrees.as_deref()).any(precedes)
 }
 
 /// Whether a wildcard such as `*.example` matches the host at `base`, such as `a.example`.
