@@ -103,7 +103,7 @@ fn normalise(body: &str) -> String {
 }
 
 fn is_about_json(message: &str) -> bool {
-    ["cannot decode the request", "proto:", "invalid character", "unexpected EOF"]
+    ["cannot decode the request", "proto:", "invalid character", "invalid escape", "unexpected EOF"]
         .iter()
         .any(|start| message.starts_with(start))
 }
