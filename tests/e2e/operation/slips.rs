@@ -161,7 +161,7 @@ fn three_servers() -> Option<Site> {
 }
 
 #[test]
-fn system_slips_after_the_only_card_has_died() {
+fn system_slow_slips_after_the_only_card_has_died() {
     let Some(mut site) = Start::Switched.boot() else { return };
     protect(&site, 1);
     try_every_slip(&mut site, &[MOUNT, COPY_KEY, RESTORE, INSTALL], ":");

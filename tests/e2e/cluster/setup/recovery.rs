@@ -50,7 +50,7 @@ fn interrupt(boards: &Boards, number: u8, command: &str, calls: u8) {
 }
 
 #[test]
-fn system_three_boards_recover_from_a_lost_quorum() {
+fn system_slow_three_boards_recover_from_a_lost_quorum() {
     let Some(boards) = three_boards() else { return };
     let recover = "bramble cluster recover --yes";
     let pid = boards.on(1, "cat /run/service/pid").success();
