@@ -125,6 +125,8 @@ task_old_ssd() {
     mount_disk pi1 ssd
     mount_disk pi1 usb
     rehearsed pi1 'sudo bramble disk /mnt/ssd'
+    said 'Run: sudo bramble restore --volumes'
+    on pi1 'sudo bramble restore --volumes --yes'
     check_token pi1
     install_k3s pi1
     # The store was not shut down cleanly.
