@@ -217,7 +217,13 @@ stop_machines() {
     done
 }
 
+# A run of the volumes' job that a shutdown ends counts as failed, so this waits for it.
 switch_off() {
+    local machine
+    for machine; do
+        [ -n "${init_pid[$machine]:-}" ] || continue
+        retry inside sh -c '! systemctl is-active bramble-volumes | grep -x activating' || fail "the volumes' job on $machine has not ended"
+    done
     stop_machines RTMIN+4 "$@"
 }
 

@@ -104,9 +104,7 @@ set_up() {
     done
 }
 
-# A run of the volumes' job that a reboot ends counts as failed, so the owner waits for it.
 reboot_board() {
-    retry as_root "$1" sh -c '! systemctl list-jobs | grep -qF bramble-volumes.service' || fail "the volumes' job on $1 has not ended"
     echo "# $1 reboots"
     switch_off "$1"
     switch_on "$1"
