@@ -201,6 +201,8 @@ task_k3s_ssd() {
     mount_disk pi1 usb
     reports pi1 off-board-backups-ended
     follow pi1 'sudo bramble backup'
+    reports pi1 volumes-not-restored
+    on pi1 'sudo bramble restore --volumes --yes'
     check_closed
 }
 
