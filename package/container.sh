@@ -217,13 +217,17 @@ stop_machines() {
     done
 }
 
-# A run of the volumes' job that a shutdown ends counts as failed, so this waits for it.
-switch_off() {
+# await_volumes_job NAME...: `bramble backup DIR` starts it in the background. A run that a shutdown ends counts as failed.
+await_volumes_job() {
     local machine
     for machine; do
         [ -n "${init_pid[$machine]:-}" ] || continue
         retry inside sh -c '! systemctl is-active bramble-volumes | grep -x activating' || fail "the volumes' job on $machine has not ended"
     done
+}
+
+switch_off() {
+    await_volumes_job "$@"
     stop_machines RTMIN+4 "$@"
 }
 

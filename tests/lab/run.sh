@@ -134,6 +134,7 @@ for task in "${tasks[@]}"; do
     [[ -z ${SAVE:-} || $task == "${tasks[0]}" ]] || save "$task"
     echo "=== $task"
     "task_${task//-/_}"
+    await_volumes_job "${!init_pid[@]}"
     check_data
     # The next task starts with writes that no full backup has.
     create_objects "$task" 30
