@@ -123,6 +123,36 @@ fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
     site.ok(&format!("cmp k3s $(dirname {PHOTO}).saved{PHOTO}"));
 }
 
+/// `backup DIR` starts the job, and the status of a new card names `restore --volumes` next.
+#[test]
+fn system_volumes_job_and_a_restore_can_run_at_the_same_time() {
+    const LOCK: &str = "/run/bramble-files.lock";
+    let Some(site) = boot() else { return };
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
+    wipe_card(&site, 1);
+    wrap_restic(&site, "exit 127");
+    site.ok("bramble restore /mnt/usb --yes; ./k3s install");
+    wrap_restic(&site, &format!(r#"case "$*" in *" check "*) {RESTORE} ;; esac; exec $real "$@""#));
+    site.ok(&format!("{RUN}; cmp k3s {PHOTO}"));
+    site.prints("bramble status", &["1 of 1 saved"]);
+    assert!(!warns_of_volumes(&site));
+
+    // Another writer of the job's record goes on until the job waits for it.
+    let is_waiting = format!("grep -q -- \"-> FLOCK.*:$(stat -c %i {LOCK}) \" /proc/locks");
+    let write = format!("touch writes; until {is_waiting} || [ -e ended ]; do sleep 0.1; done");
+    site.ok(&format!(
+        "echo 'exec flock {LOCK} flock /var/lib/bramble-volumes/saved-1.json.part sh write' >writer; echo '{write}' >write"
+    ));
+    wrap_restic(
+        &site,
+        r#"case "$*" in *" check "*) sh writer >/dev/null 2>&1 & until [ -e writes ]; do sleep 0.1; done ;; esac; exec $real "$@""#,
+    );
+    site.ok(&format!(
+        "trap 'touch ended' EXIT; rm /var/lib/bramble-volumes/saved-1.json; {RUN}; test -e writes"
+    ));
+    site.prints("bramble status", &["1 of 1 saved"]);
+}
+
 #[test]
 fn system_only_root_sees_the_names_of_volumes_and_the_destination() {
     const NAMES: &str = "grep -E 'shop|/mnt/usb'";

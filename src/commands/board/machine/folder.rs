@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
@@ -13,6 +13,7 @@ use bramble_core::text_file;
 use serde::Serialize;
 use tempfile::NamedTempFile;
 
+use super::paths::RECORDS_LOCK;
 use crate::terminal::{Result, failure};
 
 pub const CA_CERT: &str = "ca.crt";
@@ -171,6 +172,15 @@ pub fn create_dir(path: impl AsRef<Path>, mode: u32) -> Result<()> {
 /// The resolved form of `path`, or of its nearest ancestor that exists.
 pub fn existing_part(path: &Path) -> PathBuf {
     path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()
+}
+
+/// Waits until no other process writes the carried files or a record of the volumes, and keeps it
+/// so until the result is dropped. Their jobs run beside the commands, without the board's lock.
+/// Only root gets this lock, as only root replaces a service's store or its volumes.
+pub fn lock_records() -> Option<File> {
+    let file = File::options().create(true).append(true).mode(0o600).open(RECORDS_LOCK).ok()?;
+    file.lock().ok()?;
+    Some(file)
 }
 
 /// Locks a directory against a second command, until the result is dropped.

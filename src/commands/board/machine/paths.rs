@@ -72,8 +72,8 @@ pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
 pub const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
 /// Holds the cause for as long as the backup in k3s's `server/db` cannot be renewed.
 pub const K3S_COPY_ERROR: &str = "/run/bramble-k3s-copy-error";
-/// Locked while the copy of the carried files is replaced.
-pub const CARRIED_FILES_LOCK: &str = "/run/bramble-files.lock";
+/// Locked while a record is replaced that both a command and a background job write.
+pub const RECORDS_LOCK: &str = "/run/bramble-files.lock";
 
 // `cluster client`
 

@@ -10,7 +10,6 @@ use super::plan::{CardStep, Phase};
 use super::{Card, VolumeQuery, VolumeRestore, file, volumes};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
-use crate::board::model::backups::carried;
 use crate::board::model::backups::change::Change;
 use crate::board::model::description::{KUBEADM_PKI, variables};
 use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
@@ -82,7 +81,7 @@ impl Card {
                     .map_or_else(|| Installation::read().map(|k3s| k3s.settings), Ok)?;
                 let host = description.k3s.as_ref().and_then(|record| record.host_name.clone());
                 let volumes = Volumes::at(&settings, None);
-                Awaited::begin(&volumes, host, description.service.awaits_volumes).write()?;
+                Awaited::begin(&volumes, host, description.service.awaits_volumes)?;
             }
             CardStep::FillVolumes => fill_volumes(agreement).unwrap_or_else(|error| {
                 let error = error.within("the volumes are not restored:");
@@ -129,7 +128,7 @@ impl Card {
         let stays = |path: &Path| {
             if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(SERVICE_RECORD) }
         };
-        let _lock = carried::lock();
+        let _lock = folder::lock_records();
         files.extend(carried_files(service).iter().filter(|file| stays(file.path())).cloned());
         Ok(Attachments::new(files)?.store(&service.config.dirs().carried_files())?)
     }

@@ -164,10 +164,7 @@ impl Job {
         }
         let has_leftovers = !errors.is_empty();
         // A volume that is new on this card must not come to await its own copy.
-        if let Some(mut awaited) = Awaited::read() {
-            awaited.filled.extend(taken.iter().map(|copy| copy.0.to_owned()));
-            awaited.write()?;
-        }
+        Awaited::update(|record| record.filled.extend(taken.iter().map(|copy| copy.0.to_owned())))?;
         errors.extend(self.mark(&taken).err());
         match damage::check(&self.restic, run.night, record.damage.as_ref(), record.repaired_in) {
             Ok(health) => record.update(health),
@@ -212,7 +209,11 @@ impl Job {
         for copy in copies.iter().rev().filter(|copy| copy.is_whole()) {
             newest.insert(&*copy.volume.name, copy);
         }
-        newest.retain(|name, _| facts.has(name) && !facts.is_awaited(name));
+        // A restore may have filled a volume during this run.
+        let awaited = Awaited::read();
+        let has_own_files = |name: &str| awaited.as_ref().is_none_or(|all| all.has_own_files(name));
+        let has_returned = |name: &str| facts.is_awaited(name) && self.volumes.has_files(name);
+        newest.retain(|name, _| (facts.has(name) || has_returned(name)) && has_own_files(name));
         Saved::record(&newest, record.damage.is_some(), &self.volumes, &self.restic.repository)?;
         // `restic tag` succeeds even if it cannot write a snapshot.
         let is_listed = |name| newest.get(name).is_some_and(|copy| copy.run == run);

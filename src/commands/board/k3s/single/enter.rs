@@ -19,9 +19,7 @@ use crate::board::disk::relocate_without_store;
 use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::{self, Aside, Store, Summary};
-use crate::board::model::backups::{
-    back_up_now, carried, installed_destination, move_backups_aside,
-};
+use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::model::k3s::files::keep_aside;
 use crate::board::model::k3s::installation::EXTRACTED_DIRS;
 use crate::board::model::k3s::journal::Original;
@@ -213,7 +211,7 @@ fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
         Aside::Old
     })?;
     // The old store has taken its token along.
-    let lock = carried::lock();
+    let lock = folder::lock_records();
     folder::remove(config.dirs().carried_files())?;
     drop(lock);
     if *step == Switch::Fresh(None) {

@@ -3,13 +3,10 @@
 //! Only root can read the originals. The server reads the copy for each backup, so a change needs
 //! no restart. On another disk, the copy also outlives the card together with its store.
 
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt as _;
-
 use bramble_core::backup::Attachments;
 use bramble_core::data_dir::DataDir;
 
-use crate::board::machine::paths::CARRIED_FILES_LOCK;
+use crate::board::machine::folder;
 use crate::board::model::description::{BackupTarget, Description, KUBEADM_PKI, capture};
 use crate::board::model::k3s::K3sRecord;
 use crate::board::model::k3s::files::{CONFIG_DIR, NODE_PASSWORD};
@@ -26,21 +23,11 @@ pub fn refresh(dirs: &DataDir, target: Option<&BackupTarget>) -> Result<bool> {
     let files = capture(&copy.clone().unwrap_or_default(), target)?;
 
     // A restore or a switch may have replaced the copy, and the store, meanwhile.
-    let _lock = lock();
+    let _lock = folder::lock_records();
     if copy.as_ref() != Some(&files) && Attachments::load(&dirs.carried_files()).ok() == copy {
         files.store(&dirs.carried_files())?;
     }
     Ok(copy.as_deref().map(Description::essentials) != Some(Description::essentials(&files)))
-}
-
-/// Waits until no other process writes the copy, and keeps it so until the result is dropped.
-/// Otherwise a [`refresh`] that has just compared the copy could overwrite a restored one. Only
-/// root gets the lock, as only root replaces a service's store.
-pub fn lock() -> Option<File> {
-    let file =
-        File::options().create(true).append(true).mode(0o600).open(CARRIED_FILES_LOCK).ok()?;
-    file.lock().ok()?;
-    Some(file)
 }
 
 /// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when

@@ -46,13 +46,14 @@ impl Awaited {
         Some(serde_json::from_str(&text).unwrap_or_default())
     }
 
-    /// The record for a card whose volumes are as they are now. If there is an earlier one, k3s may
-    /// have written files since.
-    pub fn begin(volumes: &Volumes, host: Option<String>, is_inherited: bool) -> Awaited {
+    /// Writes the record for a card whose volumes are as they are now. If there is an earlier one,
+    /// k3s may have written files since.
+    pub fn begin(volumes: &Volumes, host: Option<String>, is_inherited: bool) -> Result<()> {
         let mut present =
             BTreeSet::from_iter(volumes.present(&VolumeSet::new()).unwrap_or_default().into_keys());
         present.retain(|name| volumes.has_files(name));
-        match Awaited::read() {
+        let _lock = folder::lock_records();
+        let record = match Awaited::read() {
             Some(earlier) => Awaited {
                 host,
                 survivors: &earlier.survivors & &present,
@@ -60,10 +61,25 @@ impl Awaited {
                 ..earlier
             },
             None => Awaited { host, survivors: present, filled: BTreeSet::new(), is_inherited },
-        }
+        };
+        record.write()
     }
 
-    pub fn write(&self) -> Result<()> {
+    /// Changes the record, if it still exists. The job and a restore can run at the same time.
+    pub fn update(change: impl FnOnce(&mut Awaited)) -> Result<()> {
+        let _lock = folder::lock_records();
+        let Some(mut record) = Awaited::read() else { return Ok(()) };
+        change(&mut record);
+        record.write()
+    }
+
+    /// Removes the record.
+    pub fn end() -> Result<()> {
+        let _lock = folder::lock_records();
+        folder::remove(Awaited::path())
+    }
+
+    fn write(&self) -> Result<()> {
         folder::write_private(Awaited::path(), &bramble_core::json::to_string(self))
     }
 

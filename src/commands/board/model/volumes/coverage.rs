@@ -80,11 +80,13 @@ impl Saved {
             in_use: in_use.map(|(name, _)| name.to_string()).collect(),
             is_damaged,
         };
+        let _lock = folder::lock_records();
         saved.write()
     }
 
     /// Makes the recorded copies count in no repository, until the next run.
     pub fn disown() -> Result<()> {
+        let _lock = folder::lock_records();
         let Some(saved) = Saved::read() else { return Ok(()) };
         Saved { repository: Some(String::new()), ..saved }.write()
     }

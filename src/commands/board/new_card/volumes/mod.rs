@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use bramble_core::escape::shell_argument;
 use bramble_core::plural::counted;
 
-use crate::board::machine::folder;
 use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files};
 use crate::board::model::prerequisites;
 use crate::board::model::service::Service;
@@ -165,8 +164,7 @@ impl VolumeRestore {
     }
 
     /// Fills the volumes. Each that is left without some of its files makes the command fail.
-    pub fn run(mut self, agreement: Agreement<'_>) -> Result<()> {
-        let mut awaited = self.awaited.take();
+    pub fn run(self, agreement: Agreement<'_>) -> Result<()> {
         let mut filled = 0;
         let mut is_done = self.with(VolumeAction::KeepInDoubt).next().is_none();
         for (step, filler) in
@@ -189,9 +187,11 @@ impl VolumeRestore {
                 }
             }
             filled += 1;
-            if let Some(awaited) = &mut awaited {
-                awaited.filled.insert(step.volume.name.clone());
-                awaited.write()?;
+            if let Some(planned) = &self.awaited {
+                Awaited::update(|record| {
+                    record.survivors.extend(planned.survivors.iter().cloned());
+                    record.filled.insert(step.volume.name.clone());
+                })?;
             }
         }
         println_lossy!("Restored {}.", counted(filled, "volume"));
@@ -205,10 +205,10 @@ impl VolumeRestore {
                 "Their claims must now move to this board: see \"Move a volume\" in the manual."
             );
         }
-        if awaited.is_some() && self.query.name.is_none() && self.query.member.is_none() {
+        if self.awaited.is_some() && self.query.name.is_none() && self.query.member.is_none() {
             self.record_saved()?;
             if is_done {
-                folder::remove(Awaited::path())?;
+                Awaited::end()?;
             }
         }
         for error in self.in_doubt().into_iter().chain(self.lost()).chain(self.unfilled()) {
