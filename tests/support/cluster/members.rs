@@ -285,19 +285,28 @@ impl Cluster {
 
     /// Sends one request to a member on a new connection, with a timeout.
     pub fn try_call<R: Unary>(&self, member: Id, request: &R) -> Result<R::Response, Status> {
+        self.call_within(member, request, REQUEST_TIMEOUT)
+    }
+
+    fn call_within<R: Unary>(
+        &self,
+        member: Id,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Response, Status> {
         let unreachable = |error| Status::new(Code::Unavailable, format!("no connection: {error}"));
-        let client =
-            Client::connect_with_timeout(&self.server(member).target(), None, REQUEST_TIMEOUT)
-                .map_err(unreachable)?;
+        let client = Client::connect_with_timeout(&self.server(member).target(), None, timeout)
+            .map_err(unreachable)?;
         client.try_call(request)
     }
 
-    /// Retries a request to a member until it succeeds.
+    /// Retries a request to a member until it succeeds. Each attempt may take as long as all earlier
+    /// ones together, so a slow request succeeds too.
     #[track_caller]
     pub fn call_with_retry<R: Unary>(&self, member: Id, request: &R) -> R::Response {
         let start = Instant::now();
         loop {
-            match self.try_call(member, request) {
+            match self.call_within(member, request, REQUEST_TIMEOUT.max(start.elapsed())) {
                 Ok(response) => return response,
                 Err(status) if start.elapsed() < DEADLINE => drop(status),
                 Err(status) => panic!(
