@@ -28,6 +28,8 @@ const FLAGS: [&str; 6] = [
 const MEMORY_CAP: u64 = 128 << 20;
 const DISK_BYTES: u64 = 320 << 20;
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// The default of `--request-timeout`.
+const APISERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Keeps Events from expiring. Otherwise, whether they fill the store would depend on the machine's
 /// speed.
@@ -59,6 +61,18 @@ fn fill(
             .iter()
             .sum();
         (refused == 4 * batch).then_some(())
+    });
+}
+
+/// Repeats the deletion only if kube-apiserver has ended it for its length, as on a busy machine.
+fn delete_config_maps(kubectl: &Kubectl) {
+    let command = ["delete", "--raw", "/api/v1/namespaces/runaway/configmaps"];
+    until_within("the ConfigMaps to be deleted", TIMEOUT, Duration::ZERO, || {
+        let start = Instant::now();
+        let (output, _) = kubectl.spawn(&command, "").finish_within(TIMEOUT);
+        let is_done = output.code == Some(0);
+        assert!(is_done || start.elapsed() >= APISERVER_TIMEOUT, "{}", output.stderr);
+        is_done.then_some(())
     });
 }
 
@@ -125,7 +139,7 @@ fn recovers(size: usize) {
         kubectl.stdout(&["delete", "pod", finding, "--wait=false"]);
         // This stands in for the kubelet.
         kubectl.stdout(&["delete", "pod", finding, "--force"]);
-        kubectl.stdout(&["delete", "--raw", "/api/v1/namespaces/runaway/configmaps"]);
+        delete_config_maps(&kubectl);
         let events = RangeRequest { count_only: true, ..prefix("/registry/events/runaway/") };
         until_within("the Events to expire", TIMEOUT, Duration::from_secs(1), || {
             (cluster.call_with_retry(0, &events).count == 0).then_some(())
