@@ -376,8 +376,12 @@ check_reaches_destination() {
     [[ $(as_root "$1" bramble snapshot list "$destination") == *"$name"* ]] || fail "the backups of $1 should reach the old destination"
 }
 
+GAINED_TIMER='^> (/etc/systemd/system/timers.target.wants/bramble-volumes.timer: is l|bramble.service: Before bramble-volumes.service$)'
+
 # check_recovered BOARD [PATTERN...]: the patterns are those of `check_configuration`.
 check_recovered() {
+    # The last release left the volumes' timer off. A new card gets it together with its backup disk.
+    [ "$destination" != /mnt/usb ] || set -- "$@" "$GAINED_TIMER"
     check_serves "$1"
     check_keys
     check_status
