@@ -199,7 +199,8 @@ journal_commits() {
     awk 'NR == 1 { print $1 }' "/proc/fs/jbd2/$(card_name)-8/info"
 }
 
-# Prints the card's journal commits during a minute of synced writes.
+# Prints the card's journal commits during a minute of an idle Kubernetes's synced writes. Other keys would add the syncs of the
+# default backup log, which is on the card too.
 count_journal_commits() {
     local before
     local end
@@ -207,7 +208,7 @@ count_journal_commits() {
     before=$(journal_commits)
     end=$((SECONDS + 60))
     while ((SECONDS < end)); do
-        write_key
+        put_random leases/kube-node-lease/pi1 550 >/dev/null
         sleep 2
     done
     echo $(($(journal_commits) - before))
