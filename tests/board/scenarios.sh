@@ -216,6 +216,7 @@ scenario_lazytime() {
     must "the service should restart with a longer interval" eval 'mount -o remount,commit=120 / && systemctl restart bramble bramble-commit'
     has_commit_interval 120 || fail "a longer interval should stay"
     must "the unit's link should reach the card" sync
+    must "the service should accept writes with the option" write_keys 3
     switch_off
     boot
     eventually "the option should return after a power cut" has_commit_interval 30
