@@ -92,7 +92,7 @@ short-chaos: SHORT = N=2
 short-hostile: SHORT = SKIP="::short:: ::full::"
 short-limits: SHORT = SKIP="::disk:: ::sizes::"
 short-kube-load: SHORT = MINUTES=2
-short-setup: SHORT = SKIP=every_kill_point
+short-setup: SHORT = KILL_POINTS=
 short-ageing: SHORT = N=500000
 short-volumes: SHORT = N=5
 $(addprefix short-,$(SHORT_SUITES)): short-%:
@@ -143,8 +143,9 @@ soak-clients: toolchain
 	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
 soak-migrate: toolchain oracle oracle-sources $(if $(KUBE_BIN),,oracle-kube)
 	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving:: bloated::) compat::kubernetes::switch::
+KILL_POINTS = e2e::operation::soak_
 soak-setup: toolchain oracle
-	$(SOAK) e2e::cluster::setup:: e2e::operation::soak_
+	$(SOAK) e2e::cluster::setup:: $(KILL_POINTS)
 soak-volumes: toolchain oracle
 	N=$(or $(N),50) $(SOAK) e2e::operation::volume_rounds::
 soak-health: toolchain oracle
