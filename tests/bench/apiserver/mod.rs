@@ -23,10 +23,10 @@
 //! Bramble must reach 90% of the card's limit with one client. That client's request takes a flush
 //! plus kube-apiserver's own time, so no store that syncs each write can exceed the limit.
 //!
-//! 16 clients do not reach 90% over their 10 s. Their gate covers only the first 4,000 Deployments,
-//! so it catches regressions, and is not a result to publish. That is about the size of a burst for
-//! which Bramble puts a checkpoint off, whereas the size of the whole task depends on the
-//! processor.
+//! 16 clients do not reach 90% over their 10 s in every round. Their gate covers only the first
+//! 4,000 Deployments, so it catches regressions, and is not a result to publish. That is about the
+//! size of a burst for which Bramble puts a checkpoint off, whereas the size of the whole task
+//! depends on the processor.
 //!
 //! After that, checkpoints and new WAL segments share the card with the syncs. Writing them in
 //! steps of 32 KiB instead of 256, pauses between the steps, and syncs without the group commit's
