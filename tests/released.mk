@@ -1,7 +1,7 @@
 # The binary and the packages of the last release, for the upgrade tests. They are built from this repository's history.
 
-# Release 0.9.0.
-LAST_RELEASE := 26275405
+# Release 0.10.0.
+LAST_RELEASE := fc0397bc
 RELEASED_DIR = $(TARGET_DIR)/released
 RELEASED_BIN = $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
 define unpack-release
