@@ -150,7 +150,7 @@ pub fn read_cluster(bytes: Bytes) -> Option<ClusterState> {
 mod tests {
     use super::*;
 
-    /// The bytes are those that 0.9.0 sends and expects.
+    /// The bytes are those that 0.10.0 sends and expects.
     #[test]
     fn encodings_are_fixed() {
         use crate::pb::peerpb::*;
@@ -174,8 +174,8 @@ mod tests {
             assert_eq!(encode_request(&question), bytes);
         }
 
-        let answer = PeerAnswer { supports_auth: true, is_copy: true, ..PeerAnswer::default() };
-        assert_eq!(answer.encode_to_vec(), b"\x40\x01\xf0\x06\x01");
+        let answer = PeerAnswer { is_copy: true, ..PeerAnswer::default() };
+        assert_eq!(answer.encode_to_vec(), b"\xf0\x06\x01");
         let health = HealthAnswer {
             version: "1".into(),
             committed: 2,
@@ -184,7 +184,6 @@ mod tests {
             is_disk_full: true,
             can_send_state: true,
             requester_silence_ms: Some(0),
-            applies_cleanup: true,
             defrag: 2,
             protection: Some(Protection {
                 backups: 3,
@@ -201,11 +200,11 @@ mod tests {
             campaign_term: Some(6),
             cannot_dial_leader: true,
             uncommitted: Some(Uncommitted { age_ms: 7, awaited: vec![8] }),
-            unix_time: None,
+            unix_time: Some(9),
         };
-        assert_eq!(health.encode_to_vec(), b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
+        assert_eq!(health.encode_to_vec(), b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xe0\x06\x02\
               \xea\x06\x0f\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\x28\x01\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
-              \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0");
+              \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0\xa8\x07\x09");
         let offer = RelayOffer {
             cluster_id: 7,
             name: "n".into(),
@@ -214,10 +213,8 @@ mod tests {
             is_serving: true,
             has_leader: true,
             member_ids: vec![3],
-            can_drain: true,
         };
-        assert_eq!(offer.encode_to_vec(), b"\x90\x08\x07\x9a\x08\x01n\xa2\x08\x01u\xaa\x08\x01\x09\xb0\x08\x01\xb8\x08\x01\xc2\x08\x08\x03\0\0\0\0\0\0\0\
-              \xc8\x08\x01");
+        assert_eq!(offer.encode_to_vec(), b"\x90\x08\x07\x9a\x08\x01n\xa2\x08\x01u\xaa\x08\x01\x09\xb0\x08\x01\xb8\x08\x01\xc2\x08\x08\x03\0\0\0\0\0\0\0");
         let digest = Some(EntryDigest::default());
         let applied = Some(EntryDigest { term: 1, index: 2, checksum: Some(3) });
         let repair = RepairResponse {

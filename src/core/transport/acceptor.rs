@@ -10,11 +10,10 @@ use smol::lock::Semaphore;
 use super::connection::{CloseReason, FrameHandler, Params, UNEXPECTED_FRAME, drive, write_all};
 use super::dial::read_frame;
 use super::frame::{self, Frame};
-use super::handshake::{self, Hello, Lane, PREFACE, Refusal, VERSIONS};
+use super::handshake::{self, Hello, Lane, PREFACE, Refusal, UPGRADE_TOGETHER, VERSIONS};
 use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
 use super::peer::ENTRIES_QUEUE_BYTES;
-use super::release::UPGRADE_TOGETHER;
 use super::{Identity, Shared, WARN_INTERVAL, snapshot};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
@@ -68,11 +67,7 @@ impl Shared {
                 }
                 None => return log::debug!(address:% = address; "peer handshake timed out"),
             };
-        let mut checked = self.check(&hello);
-        if checked.is_ok() && self.is_too_old(hello.from.member, hello.versions.1, hello.lane).await
-        {
-            checked = Err(Refusal::OtherVersion(VERSIONS.1));
-        }
+        let checked = self.check(&hello);
         if hello.lane == Lane::Urgent && hello.from.cluster == self.own.cluster {
             self.handler.dialed(hello.from.member, checked.is_ok());
         }
@@ -120,7 +115,7 @@ impl Shared {
             Refusal::Abandoned => {
                 "this member was forced into a new cluster without it; run `sudo bramble cluster rejoin` there, or stop it".into()
             }
-            Refusal::OtherVersion(_) if hello.versions.1 < VERSIONS.1 => UPGRADE_TOGETHER.into(),
+            Refusal::OtherVersion(_) if hello.versions.1 < VERSIONS.0 => UPGRADE_TOGETHER.into(),
             Refusal::OtherVersion(_) => format!(
                 "it supports only versions {} to {} of the peer protocol, which this member does not; run the same release on both",
                 hello.versions.0, hello.versions.1

@@ -17,7 +17,6 @@ use rustix::net::sockopt;
 use super::connection::write_all;
 use super::frame::{self, Decoder, Frame};
 use super::handshake::{self, Hello, PREFACE, Refusal};
-use super::message::Fields;
 use crate::config::{Tls, Url};
 use crate::error::Fault;
 use crate::net::BoxFuture;
@@ -150,13 +149,13 @@ fn set_socket_options(stream: &TcpStream) {
     let _ = sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT.as_millis() as u32);
 }
 
-/// Dials `url` and performs the handshake. Returns the stream and the peer's newest protocol
-/// version. The outer error is a connection failure, the inner one the peer's refusal.
+/// Dials `url` and performs the handshake. The outer error is a connection failure, the inner one
+/// the peer's refusal.
 pub async fn dial_and_handshake(
     dial: &Arc<dyn Dial>,
     url: &str,
     hello: &Hello,
-) -> Result<Result<(Stream, u16), Refusal>, String> {
+) -> Result<Result<Stream, Refusal>, String> {
     let mut stream = dial.clone().dial(url.to_owned()).await?;
     let mut out = Outgoing::new();
     out.put(PREFACE);
@@ -164,10 +163,7 @@ pub async fn dial_and_handshake(
     write_all(&mut stream, &mut out).await.map_err(|error| explain_connect_error(&error))?;
     let response = read_frame(&mut stream, handshake::LIMIT).await?;
     match response.kind {
-        handshake::WELCOME => {
-            let version = Fields(response.body).array().map_or(1, u16::from_le_bytes);
-            Ok(Ok((stream, version)))
-        }
+        handshake::WELCOME => Ok(Ok(stream)),
         handshake::REFUSED => Ok(Err(Refusal::read(response.body)?)),
         _ => Err("the peer sent an invalid handshake response".into()),
     }

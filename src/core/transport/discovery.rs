@@ -103,7 +103,7 @@ impl DiscoveryConnection {
         )
         .await;
         let answer = opened.ok_or_else(|| format!("no response in {OPEN_TIMEOUT:?}"))??;
-        answer.map(|(stream, _)| DiscoveryConnection(stream)).map_err(|refusal| refusal.to_string())
+        answer.map(DiscoveryConnection).map_err(|refusal| refusal.to_string())
     }
 
     /// After an error or a cancellation, the connection is unusable.
@@ -167,7 +167,7 @@ async fn query_peer(
         is_new: refusal == Refusal::Starting(true),
     };
     let late = || format!("no response in {OPEN_TIMEOUT:?}");
-    let (stream, _) = with_timeout(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, hello))
+    let stream = with_timeout(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, hello))
         .await
         .ok_or_else(late)??
         .map_err(refused)?;

@@ -15,7 +15,10 @@ use crate::raft::MemberId;
 /// with a recognizable error.
 pub const PREFACE: &[u8] = b"BRAMBLE MEMBER\r\n\r\n";
 /// The oldest and newest supported protocol versions.
-pub const VERSIONS: (u16, u16) = (1, 2);
+pub const VERSIONS: (u16, u16) = (2, 2);
+/// The reason and the remedy for a peer whose newest version precedes [`VERSIONS`].
+pub const UPGRADE_TOGETHER: &str = "the peer's release is too old to share a cluster with this \
+                                    one: stop all members, and upgrade them together";
 
 /// The largest handshake frame body, in bytes.
 pub const LIMIT: usize = 1024;
@@ -23,7 +26,7 @@ pub const LIMIT: usize = 1024;
 /// Frame kind of a [`Hello`].
 pub const HELLO: u8 = 1;
 /// Frame kind of the response that accepts the connection. Its body is the acceptor's newest
-/// version, or empty for version 1.
+/// version.
 pub const WELCOME: u8 = 2;
 /// Frame kind of a [`Refusal`].
 pub const REFUSED: u8 = 3;
@@ -128,7 +131,7 @@ pub enum Refusal {
     /// The dialer was removed from the cluster.
     Removed,
     /// The acceptor was forced into a new cluster without the dialer. It is sent as another cluster
-    /// with id 0, which is what 0.9.0 expects.
+    /// with id 0, which no cluster has.
     Abandoned,
     /// The acceptor is still starting. True if it has no state and is itself querying its peers to
     /// bootstrap.
@@ -173,6 +176,7 @@ impl frame::Body for Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Refusal::OtherVersion(newest) if *newest < VERSIONS.0 => f.write_str(UPGRADE_TOGETHER),
             Refusal::OtherVersion(newest) => write!(
                 f,
                 "the peer speaks version {newest} of the peer protocol, and this member speaks {}: run the same release on both",
@@ -216,8 +220,15 @@ mod tests {
         assert_eq!(hello(8, 2, 1).check(OWN), Err(Refusal::OtherCluster(7)));
         assert_eq!(hello(7, 1, 1).check(OWN), Err(Refusal::SameMember));
         assert_eq!(hello(7, 2, 3).check(OWN), Err(Refusal::OtherMember(MemberId(1))));
-        let later = Hello { versions: (9, 12), ..hello(7, 2, 1) };
-        assert_eq!(later.check(OWN), Err(Refusal::OtherVersion(2)));
+        for (versions, expected) in [
+            ((1, 1), Err(Refusal::OtherVersion(2))),
+            // The last release announces these.
+            ((1, 2), Ok(())),
+            ((9, 12), Err(Refusal::OtherVersion(2))),
+        ] {
+            assert_eq!(Hello { versions, ..hello(7, 2, 1) }.check(OWN), expected);
+        }
+        assert_eq!(Refusal::OtherVersion(1).to_string(), UPGRADE_TOGETHER);
         // A joining member knows neither the cluster id nor its own.
         assert_eq!(
             Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0))

@@ -9,7 +9,6 @@
 //! snapshot.rs    snapshot transfer, both sides  connection.rs read, write and keepalive loops
 //! discovery.rs   queries before joining         outbox.rs     bounded send queue
 //! dial.rs        peer URL to stream             requests.rs   requests that await a response
-//! release.rs     refusal of old members
 //! ```
 //!
 //! Each member opens its own connections to every peer, one per *lane*: one for small messages, one
@@ -34,7 +33,6 @@ mod handshake;
 mod message;
 mod outbox;
 mod peer;
-mod release;
 mod requests;
 mod snapshot;
 

@@ -15,7 +15,6 @@ use super::frame::Frame;
 use super::handshake::{Hello, Lane, Refusal};
 use super::message::{self, Fields};
 use super::outbox::{Outbound, Outbox, Overflow, kind};
-use super::release::UPGRADE_TOGETHER;
 use super::requests::Requests;
 use super::{Shared, WARN_INTERVAL};
 use crate::metrics::PeerCounts;
@@ -336,12 +335,7 @@ pub async fn open(shared: &Shared, peer: &Peer, lane: Lane) -> Result<Stream, St
     let hello = Hello::new(lane, shared.own, peer.id);
     let opened = dial_and_handshake(&shared.context.dial, peer.url(), &hello);
     match with_timeout(&*shared.context.timers, OPEN_TIMEOUT, opened).await {
-        Some(Ok(Ok((stream, version)))) => {
-            if shared.is_too_old(peer.id, version, lane).await {
-                return Err(UPGRADE_TOGETHER.into());
-            }
-            Ok(stream)
-        }
+        Some(Ok(Ok(stream))) => Ok(stream),
         Some(Ok(Err(refusal))) => {
             match refusal {
                 Refusal::Removed => shared.handler.removed(peer.id),

@@ -1,6 +1,5 @@
 //! Several members' transports in one process, over pipes and with a manual clock.
 
-mod release;
 mod sockets;
 
 use std::collections::HashMap;

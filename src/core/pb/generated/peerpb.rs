@@ -22,16 +22,13 @@ pub struct PeerQuestion {
     /// The client on whose behalf `renew` or `change` is sent. Absent for an anonymous one.
     #[prost(message, optional, tag = "9")]
     pub caller: ::core::option::Option<super::etcdserverpb::RequestHeader>,
-    /// Asks for `supports_auth`. Only 0.9.0 sends it.
-    #[prost(bool, tag = "10")]
-    pub features: bool,
     /// Asks whether the recipient is alive and still the leader.
     #[prost(bool, tag = "11")]
     pub probe: bool,
     /// `proposals` may be appended only in this term, unless it is 0.
     #[prost(uint64, tag = "12")]
     pub term: u64,
-    /// Asks for a `HealthAnswer`. 0.9.0 recognises it only without any other field.
+    /// Asks for a `HealthAnswer`.
     #[prost(bool, tag = "100")]
     pub health: bool,
     /// A member that waits at startup sends one of these two, and gets a `RepairResponse`.
@@ -39,7 +36,7 @@ pub struct PeerQuestion {
     pub log: ::core::option::Option<LogQuery>,
     #[prost(message, optional, tag = "121")]
     pub chunk: ::core::option::Option<ChunkRequest>,
-    /// Asks for a `RelayOffer`. 0.9.0 recognises it only without any lower field.
+    /// Asks for a `RelayOffer`.
     #[prost(bool, tag = "130")]
     pub relay: bool,
     /// With `relay`: the source addresses of relayed connections that the recipient should drain.
@@ -66,8 +63,6 @@ pub struct PeerAnswer {
     /// The code of the reason why the caller is denied; 0 if it is not.
     #[prost(uint32, tag = "7")]
     pub denial: u32,
-    #[prost(bool, tag = "8")]
-    pub supports_auth: bool,
     /// The response to `probe`: the term in which the responder leads.
     #[prost(uint64, tag = "9")]
     pub leader_term: u64,
@@ -95,7 +90,7 @@ pub struct ClusterState {
     /// The responder's applied index, as of which this state holds.
     #[prost(uint64, tag = "7")]
     pub applied: u64,
-    /// The responder has neither campaigned nor voted, and knows of no leader. 0.9.0 does not send it.
+    /// The responder has neither campaigned nor voted, and knows of no leader.
     #[prost(bool, tag = "8")]
     pub is_in_first_term: bool,
 }
@@ -120,9 +115,6 @@ pub struct HealthAnswer {
     /// The milliseconds since the requester's id last answered the responder's own question, if it ever has.
     #[prost(uint64, optional, tag = "106")]
     pub requester_silence_ms: ::core::option::Option<u64>,
-    /// Always true, because 0.9.0 reads it.
-    #[prost(bool, tag = "107")]
-    pub applies_cleanup: bool,
     #[prost(enumeration = "DefragPhase", tag = "108")]
     pub defrag: i32,
     #[prost(message, optional, tag = "109")]
@@ -148,7 +140,7 @@ pub struct HealthAnswer {
     /// Present if it leads, and has an entry that is not committed.
     #[prost(message, optional, tag = "116")]
     pub uncommitted: ::core::option::Option<Uncommitted>,
-    /// Its wall clock, in Unix seconds. 0.9.0 does not send it.
+    /// Its wall clock, in Unix seconds.
     #[prost(uint64, optional, tag = "117")]
     pub unix_time: ::core::option::Option<u64>,
 }
@@ -165,7 +157,7 @@ pub struct Protection {
     /// The start of each revoked key's fingerprint, in ascending order. Empty above 1,024 keys.
     #[prost(fixed32, repeated, tag = "4")]
     pub revoked_keys: ::prost::alloc::vec::Vec<u32>,
-    /// Whether its backups are encrypted. 0.9.0 tells false from absent.
+    /// Whether its backups are encrypted.
     #[prost(bool, optional, tag = "5")]
     pub is_encrypted: ::core::option::Option<bool>,
     /// A checksum of its set of recipients, if it has any.
@@ -202,9 +194,6 @@ pub struct RelayOffer {
     /// A recovered cluster keeps its id, but lacks the members that have the former history.
     #[prost(fixed64, repeated, tag = "136")]
     pub member_ids: ::prost::alloc::vec::Vec<u64>,
-    /// Always true, because 0.9.0 reads it.
-    #[prost(bool, tag = "137")]
-    pub can_drain: bool,
 }
 /// The response to `PeerQuestion.log` or `PeerQuestion.chunk`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -321,7 +321,6 @@ impl Handle {
             is_disk_full: self.shared.admission.was_disk_full(),
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
             requester_silence_ms: None,
-            applies_cleanup: true,
             is_unavailable: !self.can_stand_in(),
             cannot_dial_leader: self.cannot_dial_leader(),
             has_headroom: self.shared.admission.had_headroom()

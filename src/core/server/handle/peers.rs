@@ -152,7 +152,7 @@ impl Handle {
         if let Err(error) = self.authorize_forwarded(&request) {
             return Ok(denial(error));
         }
-        let mut response = PeerAnswer { supports_auth: request.features, ..PeerAnswer::default() };
+        let mut response = PeerAnswer::default();
         if !request.proposals.is_empty() {
             response.taken = self.accept_forwarded(request.proposals, Term(request.term)).await;
         } else if request.probe {

@@ -63,7 +63,6 @@ impl Handle {
                 .unwrap_or_default(),
             name: own.name,
             member_ids,
-            can_drain: true,
             client_urls: own.client_urls,
         }
     }

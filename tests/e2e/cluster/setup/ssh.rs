@@ -45,7 +45,7 @@ cd "$RIG/home" && exec sh -c "$*""#,
     ),
     (
         "bramble",
-        r#"[ "$1" != --version ] || [ ! -e "$RIG/$HOST.old" ] || exec echo bramble 0.8.0
+        r#"[ "$1" != --version ] || [ ! -e "$RIG/$HOST.old" ] || exec echo bramble 0.9.0
 [ "$2" = install ] || exit 1
 dir=$3; shift 3
 [ "$dir" != /etc/bramble-cluster ] || { echo "$HOST" install "$dir" "$@" >>"$RIG/steps.log"; exit; }
@@ -219,7 +219,7 @@ fn board_with_a_release_that_is_too_old_gets_no_folder_and_can_be_revoked() {
     let before = files(&rig.path(WORKSPACE));
     for command in ["sync", "renew", "replace pi3", "remove pi2"] {
         let output = rig.run(&format!("{command} --ssh"));
-        output.failure(1, "pi3 runs a release of Bramble before 0.9.0");
+        output.failure(1, "pi3 runs a release of Bramble before 0.10.0");
         output.failure(1, "Stop all members, upgrade them together");
         assert_eq!(files(&rig.path(WORKSPACE)), before, "{command}");
         assert_eq!(rig.take("steps.log"), [""; 0], "{command}");

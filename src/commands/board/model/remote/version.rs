@@ -8,7 +8,7 @@ use crate::terminal::{CommandError, Result, failure};
 
 /// The major and minor version of the oldest release from which a cluster upgrades one member at a
 /// time.
-const OLDEST: (u32, u32) = (0, 9);
+const OLDEST: (u32, u32) = (0, 10);
 
 /// Whether `version`, such as `0.8.0`, precedes [`OLDEST`]. Any other text does not.
 pub fn is_too_old(version: &str) -> bool {
@@ -51,7 +51,7 @@ mod tests {
         for (version, is_accepted) in [
             (None, false),
             (Some("0.8.0"), false),
-            (Some("0.9.0"), true),
+            (Some("0.9.0"), false),
             (Some("0.10.0"), true),
             (Some("1.0.0-rc1"), true),
         ] {
