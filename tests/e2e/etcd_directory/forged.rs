@@ -102,6 +102,17 @@ fn received_snapshot_replaces_the_database_and_a_conflicting_log() {
 }
 
 #[test]
+fn members_and_keys_may_be_only_in_the_wal() {
+    for minor in 4..=7 {
+        let mut files = EtcdFiles::new(minor);
+        files.conf_change(1, 1, ADD_VOTER, MEMBER, &member_json(&free_url(), false));
+        files.entry(2, 2, &put_entry("unapplied"));
+        files.hard_state(2, 2);
+        assert_keys(&files, &["unapplied"]);
+    }
+}
+
+#[test]
 fn database_may_be_ahead_of_the_wal() {
     for minor in [4, 7] {
         let mut files = member(minor);

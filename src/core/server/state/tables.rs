@@ -83,11 +83,6 @@ impl Tables {
         let removed: Vec<MemberId> =
             members.iter().filter_map(|member| member.as_ref().err().copied()).collect();
         let members: Vec<Member> = members.into_iter().filter_map(Result::ok).collect();
-        if members.is_empty() {
-            // The first log entries add members, so every checkpoint has some. Without any, no
-            // leader could be elected.
-            return Err(Fault::corrupt("the checkpoint is corrupt: it has no members"));
-        }
         Ok(Tables {
             alarms: Alarms::of(alarms),
             auth: read_auth(reader)?,

@@ -154,6 +154,11 @@ impl Stored {
         };
         let leases = read_leases(&reader)?;
         let tables = Tables::read(&mut reader)?;
+        // The first log entries add the members, without which no leader could be elected. A
+        // converted etcd may not have applied them yet.
+        if applied.index > Index(0) && tables.membership.list().is_empty() {
+            return Err(Fault::corrupt("the checkpoint is corrupt: it has no members"));
+        }
         if tables.auth.is_used() != (format == FORMAT_WITH_AUTH) {
             // Starting without the lost users would let everyone in.
             return Err(Fault::corrupt(
@@ -168,11 +173,10 @@ impl Stored {
     pub fn read_partial(backend: &Backend) -> Result<Stored, Fault> {
         let mut reader = backend.reader()?;
         let leases = read_leases(&reader).unwrap_or_default();
-        let mut stored = Stored {
-            leases,
-            tables: Tables::read(&mut reader).unwrap_or_default(),
-            ..Stored::default()
-        };
+        let tables = Tables::read(&mut reader).ok();
+        // Tables that have lost all members may have lost other rows too.
+        let tables = tables.filter(|tables| !tables.membership.list().is_empty());
+        let mut stored = Stored { leases, tables: tables.unwrap_or_default(), ..Stored::default() };
         let numbers = [META_CLUSTER, META_MEMBER, META_APPLIED_INDEX, META_APPLIED_TERM, META_LOG];
         if let [Some(cluster_id), Some(member_id), Some(index), Some(term), log] =
             numbers.map(|name| number(&mut reader, name).ok().flatten())
