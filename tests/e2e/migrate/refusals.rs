@@ -78,6 +78,18 @@ fn corrupt_or_unknown_database() {
 }
 
 #[test]
+fn row_that_differs_from_its_indexes() {
+    let fixture = Fixture::clean();
+    edit(&fixture.database, |file| {
+        let leaf = last_leaf(file);
+        let cell = leaf + usize::from(u16::from_be_bytes([file[leaf + 8], file[leaf + 9]]));
+        let name = file[cell..].iter().position(|byte| *byte == b'/').unwrap();
+        file[cell + name + 1] ^= 1;
+    });
+    assert_refused(&fixture.database, &[], "missing from index");
+}
+
+#[test]
 fn corrupt_wal() {
     let defects: [Defect; 3] = [
         (|wal| wal[20] ^= 1, "its header is invalid"),

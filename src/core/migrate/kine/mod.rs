@@ -191,7 +191,7 @@ fn read_table(
     let revision = table::last_issued_id(&database.connection)?.max(1);
     let mut survey = Survey { revision, compacted: -1, ..Survey::default() };
     let mut keys = LiveKeys::default();
-    database.while_checking("kine", |connection| {
+    database.while_checking(|connection| {
         table::scan(connection, progress, &mut |id, row| {
             survey.revision = survey.revision.max(id);
             match row {

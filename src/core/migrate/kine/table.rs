@@ -14,7 +14,7 @@ const COLUMNS: &str =
     "id, name, created, deleted, create_revision, prev_revision, lease, value, old_value";
 /// `old_value` repeats an earlier row, so only its length is read, which counts as progress.
 const SELECT: &str = "SELECT name, created, deleted, create_revision, prev_revision, lease, value, \
-                      rowid, octet_length(old_value) FROM kine";
+                      rowid, octet_length(old_value), id IS rowid FROM kine";
 
 /// Receives the id and the meaning of a row.
 type Visitor<'a> = &'a mut dyn FnMut(i64, Row<'_>) -> Result<(), Fault>;
@@ -109,7 +109,29 @@ fn read<'a>(row: &'a rusqlite::Row<'_>) -> Result<(i64, Row<'a>, u64), Fault> {
     let columns = std::array::from_fn(|index| row.get_ref_unwrap(index));
     let id = row.get(columns.len()).map_err(unreadable)?;
     let old_bytes: Option<u32> = row.get(columns.len() + 1).map_err(unreadable)?;
+    // A table that was rebuilt by hand may keep the revisions in an ordinary column.
+    if !row.get::<_, bool>(columns.len() + 2).map_err(unreadable)? {
+        return Err(Fault::new(
+            "its table `kine` has an unknown schema: `id` is not the primary key",
+        ));
+    }
     let length = |column: &ValueRef<'_>| column.as_bytes().map_or(1, |bytes| bytes.len() as u64);
     let bytes = columns.iter().map(length).sum::<u64>() + u64::from(old_bytes.unwrap_or(0));
     Ok((id, Row::parse(id, columns)?, bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_that_differs_from_the_rowid_is_refused() {
+        let connection = Connection::open_in_memory().unwrap();
+        let fill = format!(
+            "CREATE TABLE kine ({COLUMNS}); INSERT INTO kine VALUES (7, '/a', 1, 0, 0, 0, 0, X'00', NULL)"
+        );
+        connection.execute_batch(&fill).unwrap();
+        let fault = scan(&connection, &|_| {}, &mut |_, _| Ok(())).unwrap_err();
+        assert!(fault.to_string().contains("`id` is not the primary key"), "{fault}");
+    }
 }

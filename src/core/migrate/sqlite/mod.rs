@@ -3,7 +3,7 @@
 //!
 //! SQLite ignores a WAL from its first invalid frame on, and reads the missing end of a file as
 //! zeros. Both would lose data silently, so the files are checked first. Pages have no checksums,
-//! so a corrupt structure is detected, but an altered value is not.
+//! so a corrupt structure or an altered key is detected, but an altered value is not.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -30,10 +30,6 @@ use files::{Files, Unpack};
 /// Largest value that is read into memory. kine's request limit is 2 MiB.
 const MAX_VALUE_BYTES: i32 = 16 << 20;
 
-/// Steps of `quick_check` beside those for pages: one for each of at most 100 findings, and a few
-/// instructions for each index.
-const SPARE_CHECK_STEPS: u64 = 1000;
-
 /// An open database.
 pub(super) struct Database {
     pub connection: Connection,
@@ -45,7 +41,6 @@ pub(super) struct Database {
     pub lacks_wal: bool,
     /// The size of all pages.
     pub bytes: u64,
-    page_count: u64,
 }
 
 impl Database {
@@ -79,7 +74,6 @@ impl Database {
             checker: connect(path, has_wal).map_err(unreadable)?,
             lacks_wal: header.is_wal_mode && files.wal.is_none(),
             bytes: header.page_count * header.page_bytes,
-            page_count: header.page_count,
             files,
         })
     }
@@ -89,19 +83,15 @@ impl Database {
         self.files.check_unchanged()
     }
 
-    /// Calls `read`, while another thread checks the b-trees of `table`. A query alone does not
-    /// notice that a corrupt page has lost a row. Both read the same pages, so the disk is read
-    /// once.
-    ///
-    /// `read` must fetch the last column of every row, and check the types of all columns.
+    /// Calls `read`, while another thread checks the database. A query alone does not notice that a
+    /// corrupt page has lost a row, or that a row no longer matches its indexes. Both read the same
+    /// pages at about the same time, so they share the kernel's cache.
     pub fn while_checking(
         &mut self,
-        table: &str,
         read: impl FnOnce(&Connection) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let checker = &mut self.checker;
-        let page_count = self.page_count;
-        let check = move || check_trees(checker, table, page_count);
+        let check = move || first_defect(checker);
         thread::scope(|scope| {
             let thread = thread::Builder::new()
                 .spawn_scoped(scope, check)
@@ -113,25 +103,11 @@ impl Database {
     }
 }
 
-/// Returns the first defect in the b-trees of `table` and of its indexes.
-///
-/// `quick_check` walks the trees and compares their numbers of entries. It then reads all rows again
-/// for the types of their columns, which the progress handler cuts short. That handler is due after
-/// a number of steps that the walk cannot reach: there, SQLite counts one step per page.
-fn check_trees(
-    connection: &mut Connection,
-    table: &str,
-    page_count: u64,
-) -> rusqlite::Result<Option<String>> {
-    let steps = i32::try_from(page_count + SPARE_CHECK_STEPS).ok();
-    connection.progress_handler(steps.unwrap_or(0), Some(|| true))?;
-    let query = format!("PRAGMA quick_check({table})");
-    let report: String = match connection.query_row(&query, [], |row| row.get(0)) {
-        Err(error) if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) => {
-            return Ok(None);
-        }
-        report => report?,
-    };
+/// Returns the first finding of SQLite's `integrity_check`.
+fn first_defect(connection: &Connection) -> rusqlite::Result<Option<String>> {
+    // The check looks each row up in every index, so it needs more cache than a scan: 8 MiB.
+    connection.execute_batch("PRAGMA cache_size = -8192")?;
+    let report: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
     // A line of asterisks names the database, and each further line is a finding.
     let finding = report.lines().find(|line| !line.starts_with('*')).unwrap_or(&report);
     Ok((finding != "ok").then(|| finding.to_owned()))
@@ -172,37 +148,4 @@ pub(super) fn unreadable(error: rusqlite::Error) -> Fault {
 /// The fault for a database that violates its format.
 pub(super) fn corrupt(cause: &str) -> Fault {
     Fault::new(format!("the database is corrupt: {cause}. Migrate a backup of it"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Fails if a new version of SQLite interrupts its check before the end of the trees.
-    #[test]
-    fn lost_row_is_found_in_any_part_of_a_large_table() {
-        const PAGE_BYTES: usize = 512;
-        /// The first byte of a leaf of an index, and of a table.
-        const LEAF_TYPES: [u8; 2] = [10, 13];
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("db");
-        let fill = "PRAGMA page_size = 512; CREATE TABLE t (a INTEGER); CREATE INDEX i ON t (a);
-            WITH n(a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT 60000) INSERT INTO t SELECT a FROM n";
-        Connection::open(&path).unwrap().execute_batch(fill).unwrap();
-        let intact = std::fs::read(&path).unwrap();
-        assert!((intact.len() / PAGE_BYTES) as u64 > 2 * SPARE_CHECK_STEPS);
-        let check = || Database::open(&path).unwrap().while_checking("t", |_| Ok(()));
-        check().unwrap();
-        for kind in LEAF_TYPES {
-            let pages = (PAGE_BYTES..intact.len()).step_by(PAGE_BYTES);
-            let leaves = Vec::from_iter(pages.filter(|start| intact[*start] == kind));
-            for leaf in [leaves[0], leaves[leaves.len() - 1]] {
-                let mut file = intact.clone();
-                // The low byte of the number of cells.
-                file[leaf + 4] -= 1;
-                std::fs::write(&path, file).unwrap();
-                assert!(check().unwrap_err().to_string().contains("is corrupt"), "at {leaf}");
-            }
-        }
-    }
 }
