@@ -223,7 +223,19 @@ impl<'a> Scan<'a> {
         let count = usize::from(header.get_u16_le());
         let table =
             node.prefix[HEADER_BYTES..].get(..count * ELEMENT_BYTES).ok_or_else(too_short)?;
+        // The first key follows the table at once, so its offset confirms the count. Only zeros
+        // follow the header of an empty node.
+        let is_whole = match table.first_chunk::<8>() {
+            Some(element) => {
+                let field = if kind == LEAF_PAGE { 4 } else { 0 };
+                (&element[field..]).get_u32_le() as usize == table.len()
+            }
+            None => node.prefix[HEADER_BYTES..].iter().take(ELEMENT_BYTES).all(|byte| *byte == 0),
+        };
         match kind {
+            LEAF_PAGE | BRANCH_PAGE if !is_whole => {
+                Err(corrupt(node.page, "the number of entries does not match their offsets"))
+            }
             LEAF_PAGE => self.leaf(node, table),
             BRANCH_PAGE if depth == MAX_DEPTH => Err(corrupt(node.page, "the tree is too deep")),
             BRANCH_PAGE if count > 0 => table

@@ -89,10 +89,13 @@ fn corruption_is_named() {
     let file = encode(4096, &entries(5, 15_000));
     let leaf = 2 * 4096;
     let (branch, _) = branches(&file)[0];
-    let cases: [(usize, &[u8], &str); 9] = [
+    let cases: [(usize, &[u8], &str); 12] = [
         (leaf, &[9], "wrong id"),
         (leaf + 8, &[0x10], "neither a leaf nor a branch"),
         (leaf + 10, &[0xff; 2], "element table"),
+        (leaf + 10, &[1], "number of entries"),
+        (leaf + 10, &[0], "number of entries"),
+        (branch + 10, &[2], "number of entries"),
         (leaf + 12, &[0xff; 4], "referenced twice"),
         (leaf + 16, &[1], "flags"),
         (leaf + 28, &[0xff; 4], "outside the page"),
