@@ -1,6 +1,7 @@
 //! Parses URLs as etcd does: `http` and `https` with a port and no path, `unix` and `unixs`. The
 //! error texts are those of Go's `net/url` and of etcd.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::value::{Form, Value};
@@ -49,29 +50,13 @@ impl Url {
     /// Parses one URL.
     pub fn parse(given: &str) -> Result<Url, String> {
         let given = given.trim();
-        let fail = |why: &str| format!("parse {}: {why}", quote(given));
-        if given.chars().any(|c| c.is_ascii_control()) {
-            return Err(fail("net/url: invalid control character in URL"));
-        }
-        let (scheme, rest) = split_scheme(given).map_err(fail)?;
-        let rest = rest.split('#').next().unwrap_or_default();
-        let rest = rest.split('?').next().unwrap_or_default();
-        if scheme.is_empty() && rest.split('/').next().is_some_and(|first| first.contains(':')) {
-            return Err(fail("first path segment in URL cannot contain colon"));
-        }
-        let (authority, path) = match rest.strip_prefix("//") {
-            Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
-            None => ("", rest),
-        };
-        // etcd accepts user information, and never uses it.
-        let authority = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-        check_authority(authority).map_err(|why| fail(&why))?;
+        let (scheme, authority, path) = split_url(given)?;
         let scheme_kind = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
             "unix" => Scheme::Unix,
             "unixs" => Scheme::Unixs,
-            _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {given}")),
+            _ => return Err(unknown_scheme(given)),
         };
         let url = Url {
             text: format!("{}{}", scheme.to_ascii_lowercase(), &given[scheme.len()..]),
@@ -86,7 +71,7 @@ impl Url {
             return Err(format!("URL address does not have the form \"host:port\": {given}"));
         }
         if !path.is_empty() {
-            return Err(format!("URL must not contain a path: {given}"));
+            return Err(unexpected_path(given));
         }
         Ok(url)
     }
@@ -188,9 +173,53 @@ impl Value for Origins {
         Ok(Origins(match text {
             "" => Vec::new(),
             "*" => vec!["*".into()],
-            _ => Urls::parse(text)?.0.into_iter().map(|url| url.text).collect(),
+            _ => {
+                let origins = text.split(',').map(parse_origin);
+                Vec::from_iter(origins.collect::<Result<BTreeSet<_>, _>>()?)
+            }
         }))
     }
+}
+
+/// Parses an origin (RFC 6454 §6.2). Its port is optional, and an application or a browser's
+/// extension has a scheme of its own.
+fn parse_origin(given: &str) -> Result<String, String> {
+    let given = given.trim();
+    match split_url(given)? {
+        ("", ..) | (_, "", _) => Err(unknown_scheme(given)),
+        (scheme, authority, "") => Ok(format!("{}://{authority}", scheme.to_ascii_lowercase())),
+        _ => Err(unexpected_path(given)),
+    }
+}
+
+fn unknown_scheme(given: &str) -> String {
+    format!("URL scheme must be http, https, unix, or unixs: {given}")
+}
+
+fn unexpected_path(given: &str) -> String {
+    format!("URL must not contain a path: {given}")
+}
+
+/// Splits a URL into its scheme, its host and port, and its path. Each may be empty.
+fn split_url(given: &str) -> Result<(&str, &str, &str), String> {
+    let fail = |why: &str| format!("parse {}: {why}", quote(given));
+    if given.chars().any(|c| c.is_ascii_control()) {
+        return Err(fail("net/url: invalid control character in URL"));
+    }
+    let (scheme, rest) = split_scheme(given).map_err(fail)?;
+    let rest = rest.split('#').next().unwrap_or_default();
+    let rest = rest.split('?').next().unwrap_or_default();
+    if scheme.is_empty() && rest.split('/').next().is_some_and(|first| first.contains(':')) {
+        return Err(fail("first path segment in URL cannot contain colon"));
+    }
+    let (authority, path) = match rest.strip_prefix("//") {
+        Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
+        None => ("", rest),
+    };
+    // etcd accepts user information, and never uses it.
+    let authority = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    check_authority(authority).map_err(|why| fail(&why))?;
+    Ok((scheme, authority, path))
 }
 
 fn split_scheme(text: &str) -> Result<(&str, &str), &'static str> {
@@ -339,6 +368,19 @@ mod tests {
         );
         assert_eq!(Urls::parse("").unwrap(), Urls::default());
         assert!(Urls::parse("http://a:1,").is_err());
+    }
+
+    #[test]
+    fn origin_needs_no_port_and_may_have_any_scheme() {
         assert_eq!(Origins::parse("*").unwrap().0, ["*"]);
+        assert_eq!(
+            Origins::parse("HTTPS://b, moz-extension://a,http://[::1]:80").unwrap().0,
+            ["http://[::1]:80", "https://b", "moz-extension://a"]
+        );
+        // Every sandboxed page has the origin `null`.
+        for text in ["null", "b:443", "file://"] {
+            assert_eq!(Origins::parse(text), Err(unknown_scheme(text)));
+        }
+        assert_eq!(Origins::parse("https://b/"), Err(unexpected_path("https://b/")));
     }
 }

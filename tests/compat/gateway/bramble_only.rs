@@ -148,10 +148,15 @@ fn websockets_carry_unary_calls_and_control_frames() {
 
 #[test]
 fn other_origins_can_neither_write_nor_open_a_websocket() {
-    let server = Server::builder().flag("--cors=http://good.example:80").start();
+    let server =
+        Server::builder().flag("--cors=http://good.example:80,https://Dash.example").start();
     let own = server.url();
     for (origin, is_allowed) in [
         ("http://good.example:80", true),
+        ("http://good.example", true),
+        ("https://dash.example", true),
+        ("https://dash.example:8443", false),
+        ("https://good.example", false),
         (&own, true),
         ("http://bad.example", false),
         ("null", false),

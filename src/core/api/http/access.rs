@@ -102,8 +102,9 @@ impl Access {
 
     /// Whether `--cors` covers `origin`.
     fn lists(&self, origin: &HeaderValue) -> bool {
-        self.allows_any_origin()
-            || self.origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes())
+        let origin = without_default_port(origin.to_str().unwrap_or_default());
+        let is_same = |allowed: &String| without_default_port(allowed).eq_ignore_ascii_case(origin);
+        self.allows_any_origin() || !origin.is_empty() && self.origins.iter().any(is_same)
     }
 
     /// Returns the rejection if a page of another origin has sent the request. CORS headers only
@@ -137,6 +138,15 @@ impl Access {
             header::ACCESS_CONTROL_ALLOW_HEADERS,
             HeaderValue::from_static("accept, content-type, authorization"),
         );
+    }
+}
+
+/// A browser omits the default port from an origin (RFC 6454 §6.2).
+fn without_default_port(origin: &str) -> &str {
+    match origin.split_once("://") {
+        Some(("http", _)) => origin.trim_suffix(":80"),
+        Some(("https", _)) => origin.trim_suffix(":443"),
+        _ => origin,
     }
 }
 
