@@ -208,6 +208,16 @@ impl Source {
             match self.try_replay(keys, start, until, with_previous, visit)? {
                 ReplayEnd::Complete => return Ok(()),
                 ReplayEnd::Compacted(oldest) if from == 1 => start = oldest,
+                // The revision before `from` is readable, so a power cut has skipped those up to
+                // `gap_end`, and they have no writes.
+                ReplayEnd::Compacted(gap_end)
+                    if from > 1
+                        && start == from
+                        && !self
+                            .is_compacted(&String::from_utf8_lossy(&keys.start), from - 1)? =>
+                {
+                    start = gap_end
+                }
                 ReplayEnd::Compacted(oldest) => return Err(compacted(oldest)),
             }
         }

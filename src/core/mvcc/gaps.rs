@@ -10,9 +10,13 @@
 //! |---|---|---|
 //! | A read or a hash at | L and below, S and above | L + 1 to S - 1 |
 //! | A watch from | L + 1 and below, S and above | L + 2 to S - 1, with S as `compact_revision` |
+//! | With relaxed durability, a watch from | L and below, S and above | L + 1 to S - 1, likewise |
 //! | A compaction at | Any revision | |
 //!
-//! A watch from L + 1 asks for the first revision that may be lost, so its client has seen none.
+//! Two kinds of client watch from L + 1. Most have seen L, and ask for the next revision. But etcd's
+//! Go client resumes a watch that named no revision, and has had no event, at the revision of its
+//! `created` response, so it may have seen L + 1. With relaxed durability, that write can be lost, and
+//! both kinds list again. Otherwise only a disk that ignores syncs loses it, and both resume.
 //!
 //! # Gaps are derived from the rows
 //!
@@ -107,10 +111,16 @@ impl Gaps {
         }
     }
 
-    /// The end of the gap, if a watch from `start_revision` must be refused: its client has seen
-    /// the revision before that one.
-    pub fn at_watch_start(&self, start_revision: i64, compacted: i64) -> Option<i64> {
-        self.end_around(start_revision - 1, compacted)?;
+    /// The end of the gap, if a watch from `start_revision` must be refused.
+    pub fn at_watch_start(
+        &self,
+        start_revision: i64,
+        compacted: i64,
+        is_relaxed: bool,
+    ) -> Option<i64> {
+        if !is_relaxed {
+            self.end_around(start_revision - 1, compacted)?;
+        }
         self.end_around(start_revision, compacted)
     }
 

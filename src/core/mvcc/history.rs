@@ -88,7 +88,7 @@ impl History for Store {
         // Most watches start at the end of the history, and skip the lock.
         if start_revision < Store::current(self) {
             let state = self.state();
-            state.gaps.at_watch_start(start_revision, state.compacted)
+            state.gaps.at_watch_start(start_revision, state.compacted, self.is_relaxed())
         } else {
             None
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
@@ -52,6 +52,8 @@ pub struct Store {
     pub(super) hash_cache: Mutex<HashCache>,
     /// The write statistics omit the rows up to this main revision.
     counted_after: AtomicI64,
+    /// Whether the member has relaxed durability.
+    is_relaxed: AtomicBool,
 }
 
 /// Sizes and counts for status and metrics.
@@ -205,7 +207,18 @@ impl Store {
             budget,
             hash_cache,
             counted_after: AtomicI64::new(0),
+            is_relaxed: AtomicBool::new(false),
         })
+    }
+
+    /// Declares that a power cut may have taken acknowledged writes, which widens the refusal of
+    /// watches in a gap (`gaps.rs`).
+    pub(crate) fn set_relaxed(&self, is_relaxed: bool) {
+        self.is_relaxed.store(is_relaxed, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_relaxed(&self) -> bool {
+        self.is_relaxed.load(Ordering::Relaxed)
     }
 
     /// Sets the memory budget, in bytes, for buffered write and transaction responses. The default

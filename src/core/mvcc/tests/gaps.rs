@@ -107,6 +107,17 @@ fn only_revisions_inside_a_gap_are_refused() {
 }
 
 #[test]
+fn relaxed_store_refuses_a_watch_from_the_first_skipped_revision() {
+    let (_dir, store) = with_history();
+    store.set_relaxed(true);
+    power_cut(&store);
+    let store = Arc::new(store);
+    assert_eq!(watched(&store, LAST), Ok(vec![LAST]));
+    assert_eq!(watched(&store, LAST + 1), Err(LAST + SKIP));
+    assert_eq!(watched(&store, LAST + SKIP), Ok(vec![]));
+}
+
+#[test]
 fn revision_between_two_power_cuts_stays_readable() {
     let (_dir, mut store) = fresh();
     power_cut(&store);

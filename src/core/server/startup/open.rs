@@ -133,6 +133,7 @@ pub(crate) fn open(
     let state = ReplicatedState::new(loaded);
     state.auth.set_tokens(SimpleTokens::new(config.auth.token_ttl));
     state.store.count_writes_after(i64::MAX);
+    state.store.set_relaxed(config.relaxed.is_some());
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, state.store.backend().map_bytes()?);
     let storage = Arc::new(

@@ -1,10 +1,13 @@
 //! All commands agree on the past, whether the server or the backups have it.
 
+use bramble::pb::etcdserverpb::WatchCreateRequest;
+
 use super::*;
 use crate::e2e::backup::log::put_and_wait;
 use crate::e2e::backup::scheduled::request;
 use crate::support::corruption::change_boot_id;
 use crate::support::random::Random;
+use crate::support::requests::{Watch, watch_prefix};
 
 const COUNTER: &str = "configmaps/shop/counter";
 
@@ -114,7 +117,16 @@ fn commands_agree_and_never_choose_a_later_state() {
 
 #[test]
 fn server_has_the_past_from_before_a_power_cut() {
-    let mut store = Store::start();
+    check_past_before_a_power_cut(Store::start(), false);
+}
+
+#[test]
+fn relaxed_server_has_the_past_although_its_watchers_list_again() {
+    let server = Server::builder().flag("--relaxed-prefixes=/registry/events/").start();
+    check_past_before_a_power_cut(Store::on(server), true);
+}
+
+fn check_past_before_a_power_cut(mut store: Store, is_relaxed: bool) {
     let count = |count: &str| json!({"data": {"count": count}});
     store.put(COUNTER, count("first"));
     store.put("configmaps/shop/gone", count("gone"));
@@ -134,6 +146,10 @@ fn server_has_the_past_from_before_a_power_cut() {
     }
     let lost = store.run(&format!("registry get configmap counter -n shop --rev {}", last + 1));
     lost.failure(1, "compacted");
+    let mut watch = Watch::open(&store.server.client());
+    let start_revision = last + 1;
+    watch.create(WatchCreateRequest { start_revision, ..watch_prefix("/registry/") });
+    assert_eq!(watch.recv().compact_revision > 0, is_relaxed);
     store.run("undo configmap shop/gone --yes").success();
     assert_eq!(store.get("configmaps/shop/gone")["data"]["count"], "gone");
 }
