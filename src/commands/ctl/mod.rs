@@ -50,5 +50,6 @@ mod watch;
 use crate::terminal::Exit;
 pub use commands::{brief_help, first_word, is_command, run};
 // For the fuzz targets.
+pub use crate::board::machine::environment;
 pub use crate::board::model::pki::roster;
 pub use crate::registry::{decode, render};

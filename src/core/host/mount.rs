@@ -42,7 +42,7 @@ impl Mount {
     }
 
     /// Parses a line of proc_pid_mountinfo(5). Paths need not be UTF-8.
-    pub(crate) fn from_mountinfo(line: &[u8]) -> Option<Mount> {
+    pub fn from_mountinfo(line: &[u8]) -> Option<Mount> {
         let fields = Vec::from_iter(line.split(|byte| *byte == b' '));
         let [id, _, device, root, point, flags, .., b"-", kind, source, options] = fields[..]
         else {

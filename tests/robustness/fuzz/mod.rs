@@ -45,6 +45,16 @@ fn dns_responses() {
 }
 
 #[test]
+fn systemd_variables() {
+    replay_and_mutate("environment");
+}
+
+#[test]
+fn mount_tables() {
+    replay_and_mutate("mounts");
+}
+
+#[test]
 fn etcd_directory() {
     replay_and_mutate("etcd_directory");
 }

@@ -10,13 +10,14 @@ use crate::terminal::Result;
 pub type Variable = (String, String);
 
 /// The assignments in a file for `EnvironmentFile=`, in order; none if it does not exist.
-pub fn read_file(path: impl AsRef<Path>) -> Result<Vec<Variable>> {
+pub(crate) fn read_file(path: impl AsRef<Path>) -> Result<Vec<Variable>> {
     // The result must be what the service gets, and systemd knows no byte order mark here.
     let bytes = folder::read_bytes(path.as_ref())?.unwrap_or_default();
     Ok(in_file(&String::from_utf8_lossy(&bytes)))
 }
 
-fn in_file(mut text: &str) -> Vec<Variable> {
+/// The assignments in the text of such a file.
+pub fn in_file(mut text: &str) -> Vec<Variable> {
     let mut variables = Vec::new();
     loop {
         let rest = text.trim_ascii_start();

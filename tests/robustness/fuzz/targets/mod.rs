@@ -11,6 +11,7 @@ pub mod certificates;
 mod checkpoint;
 mod data_dir;
 mod dns;
+mod environment;
 mod etcd_directory;
 pub mod etcd_files;
 mod flags;
@@ -23,6 +24,7 @@ mod input;
 mod log;
 mod members;
 mod messages;
+mod mounts;
 mod pipe;
 mod registry;
 mod requests;
@@ -50,6 +52,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "certificates", run: certificates::run },
     Target { name: "checkpoint", run: checkpoint::run },
     Target { name: "dns", run: dns::run },
+    Target { name: "environment", run: environment::run },
     Target { name: "etcd_directory", run: etcd_directory::run },
     Target { name: "flags", run: flags::run },
     Target { name: "frames", run: frames::run },
@@ -58,6 +61,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "http2", run: http2::run },
     Target { name: "log", run: log::run },
     Target { name: "members", run: members::run },
+    Target { name: "mounts", run: mounts::run },
     Target { name: "registry", run: registry::run },
     Target { name: "requests", run: requests::run },
     Target { name: "roster", run: roster::run },
