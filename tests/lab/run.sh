@@ -29,7 +29,7 @@
 # - `laptop-lost`: Loses the CA's directory.
 # - `purge-member`, `remove-add`: Purges, removes and adds a member.
 # - `leave`: Moves the data to etcd.
-# - `k3s-released` to `k3s-grow`: Starts over with a k3s that the last release has switched from SQLite. Closes the store; loses the
+# - `k3s-released` to `k3s-grow`: Starts over with a k3s that the last release has switched from SQLite. Opens and closes the store; loses the
 #   drop-in; reinstalls k3s, also with a fixed token and as an agent; rotates a key; purges; moves to an SSD;
 #   starts afresh; grows.
 # - `ways-in`: Gets a Secret into a new card's store in each documented way. Another user then tries to read it.

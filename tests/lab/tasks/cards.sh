@@ -376,12 +376,8 @@ check_reaches_destination() {
     [[ $(as_root "$1" bramble snapshot list "$destination") == *"$name"* ]] || fail "the backups of $1 should reach the old destination"
 }
 
-GAINED_TIMER='^> (/etc/systemd/system/timers.target.wants/bramble-volumes.timer: is l|bramble.service: Before bramble-volumes.service$)'
-
 # check_recovered BOARD [PATTERN...]: the patterns are those of `check_configuration`.
 check_recovered() {
-    # The last release left the volumes' timer off. A new card gets it together with its backup disk.
-    [ "$destination" != /mnt/usb ] || set -- "$@" "$GAINED_TIMER"
     check_serves "$1"
     check_keys
     check_status
@@ -486,7 +482,7 @@ scenario_card_with_volumes() {
     set_up pi1
     attach_destination pi1
     on pi1 "$SWITCH; sudo k3s install; sudo bramble backup /mnt/usb; sudo install -D -m 640 -o 999 /etc/debian_version $file"
-    on pi1 "sudo systemctl enable --now bramble-volumes.timer bramble-volumes.service; $restic backup /etc/hostname"
+    on pi1 "sudo systemctl start bramble-volumes; $restic backup /etc/hostname"
     cut_power pi1
 
     package=current

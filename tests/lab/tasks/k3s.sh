@@ -48,8 +48,7 @@ check_closed() {
     check_data
 }
 
-# The last release has switched a k3s from SQLite, with low wear and an open store. The upgrade keeps low wear, and the next
-# switch closes the store. Then k3s loses its drop-in.
+# The last release has switched a k3s from SQLite, with low wear, which the upgrade keeps. Then k3s loses its drop-in.
 task_k3s_released() {
     members=(pi1)
     package=released
@@ -66,14 +65,10 @@ task_k3s_released() {
     install_package pi1
     check_data
     # shellcheck disable=SC2016 # the board expands it
-    on pi1 'bramble get /bootstrap/ --prefix --keys-only; sudo grep -z RELAXED_PREFIXES "/proc/$(systemctl show bramble -P MainPID)/environ" | tr "\0" "\n"'
+    on pi1 'sudo grep -z RELAXED_PREFIXES "/proc/$(systemctl show bramble -P MainPID)/environ" | tr "\0" "\n"'
     said "^$(grep PREFIXES "$here/../../src/commands/board/model/service/low_wear.env")\$"
-    reports pi1 store-open
-    said '^sudo bramble k3s switch$'
-    on pi1 'sudo bramble k3s switch --yes'
     check_closed
-    # The release has turned the elections off, and has left k3s no database to return to.
-    has_file pi1 /run/k3s/elections k3s:150s
+    # The release has left k3s no database to return to.
     fails pi1 "sudo rm $K3S_DROP_IN; sudo systemctl restart k3s" failed
     reports pi1 k3s-datastore
     on pi1 'sudo bramble k3s switch --yes'

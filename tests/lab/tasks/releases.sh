@@ -13,18 +13,11 @@ check_is_protected() {
 take_upgrade_steps() {
     package=current
     install_package pi1
-    reports pi1 store-open
-    said '^sudo bramble k3s switch$'
-    on pi1 "$SWITCH"
 }
 
 take_rollback_steps() {
-    on pi1 "sudo bramble compaction $(revision)"
     package=released
     install_package pi1
-    on pi1 'sudo systemctl start bramble-volumes'
-    on pi1 "sudo sh -c 'rm -f $SERVER/db/bramble-backup.*'"
-    on pi1 'sudo cp /usr/share/bramble/browsers.conf /etc/systemd/system/bramble.service.d/; sudo reboot'
 }
 
 scenario_rolled_back_card() {
@@ -35,7 +28,7 @@ scenario_rolled_back_card() {
     set_up pi1
     mount_disk pi1 usb
     on pi1 "$SWITCH; sudo k3s install; sudo bramble backup /mnt/usb; sudo install -D /etc/debian_version $PHOTO"
-    on pi1 'sudo systemctl enable --now bramble-volumes.timer bramble-volumes.service'
+    on pi1 'sudo systemctl start bramble-volumes'
     kubectl create configmap released
     write_key
 
