@@ -17,12 +17,14 @@ use crate::support::{Server, fixtures, under_test};
 const FIXTURE: &str = "f171c9a-scheduled-backup";
 const ENCRYPTED: &str = "3f2e32f-encrypted-backup";
 /// Each has a full backup and its log.
-const LOGS: [&str; 5] = [
+const LOGS: [&str; 7] = [
     "backup-log1",
     "b71f30b1-backup-log",
     "b71f30b1-encrypted-backup-log",
     "26275405-backup-log",
     "26275405-encrypted-backup-log",
+    "fc0397bc-backup-log",
+    "fc0397bc-encrypted-backup-log",
 ];
 /// The paths and contents of the files that the encrypted backup carries.
 const FILES: [(&str, &str); 2] = [

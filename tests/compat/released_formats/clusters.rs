@@ -132,6 +132,11 @@ fn cluster_of_0_9_opens_intact() {
     assert_opens_intact("26275405");
 }
 
+#[test]
+fn cluster_of_0_10_opens_intact() {
+    assert_opens_intact("fc0397bc");
+}
+
 fn add_and_remove_learner(cluster: &mut Cluster) {
     let learner = cluster.prepare(Address { proxy_port: 4, ..Address::free() });
     cluster.join(learner, true);

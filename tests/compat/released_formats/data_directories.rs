@@ -5,6 +5,8 @@ use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use bramble::pb::etcdserverpb::RangeRequest;
+
 use super::{add_user, assert_user_is_confined, describe, describe_auth};
 use crate::support::corruption::db_path;
 use crate::support::dataset::populate;
@@ -14,7 +16,7 @@ use crate::support::{Client, Server, fixtures, under_test};
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another
 /// boot id, so its directory looks as it does after a power cut. Without `wal3`, recovery then
 /// skips revisions. In `skipped`, the release has already done so, and has then run as in `wal3`.
-const CASES: [&str; 22] = [
+const CASES: [&str; 25] = [
     "f171c9a-64bit-wal3-clean",
     "f171c9a-64bit-wal3-killed",
     "f171c9a-64bit-auth-clean",
@@ -37,6 +39,9 @@ const CASES: [&str; 22] = [
     "26275405-64bit-auth-clean",
     "26275405-64bit-folded-killed",
     "26275405-64bit-skipped-killed",
+    "fc0397bc-64bit-auth-clean",
+    "fc0397bc-64bit-folded-killed",
+    "fc0397bc-64bit-skipped-killed",
 ];
 
 fn administrator(server: &Server, case: &str) -> Client {
@@ -82,6 +87,18 @@ fn data_directories_open_intact() {
             assert_user_is_confined(&server.client(), "late");
         }
     }
+}
+
+#[test]
+fn gap_of_a_power_cut_stays_a_gap() {
+    let mut server = Server::builder().prepare();
+    fixtures::unpack("fc0397bc-64bit-skipped-killed", server.data_dir());
+    server.restart();
+    let client = server.client();
+    let gap_end = client.call(&key("after-skip")).kvs[0].mod_revision - 1;
+    let is_readable = |revision| client.try_call(&RangeRequest { revision, ..key("a") }).is_ok();
+    let revisions = [gap_end - 1_000_000, gap_end - 999_999, gap_end - 1, gap_end];
+    assert_eq!(revisions.map(is_readable), [true, false, false, true]);
 }
 
 /// The checkpoint's first flash page is destroyed, so the member starts only if it can still read

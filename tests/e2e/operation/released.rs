@@ -1,6 +1,7 @@
 //! Fixtures of release 5cf61663: a server's description in its backups, and the records of its
 //! unfinished commands. The submodules test those of later releases.
 
+mod release_0_10;
 mod release_0_7;
 mod release_0_8;
 mod release_0_9;

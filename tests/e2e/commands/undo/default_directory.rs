@@ -14,7 +14,7 @@ use crate::support::http;
 use crate::support::wait::until;
 
 /// A store with a Secret and a Node in its first full backup.
-fn start(dir: &Path, flags: &[&str]) -> Store {
+pub(super) fn start(dir: &Path, flags: &[&str]) -> Store {
     let builder = Server::builder().env("ETCD_BACKUP_DEFAULT_DIR", dir);
     let store = Store::on(flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start());
     store.put("secrets/shop/db", json!({"data": {"password": "first"}}));
@@ -39,13 +39,13 @@ fn backups(store: &Store) -> Value {
 }
 
 /// Waits until the log has sent or deferred every write, and returns the revision.
-fn await_log(store: &Store) -> i64 {
+pub(super) fn await_log(store: &Store) -> i64 {
     let revision = store.server.client().call(&key("none")).revision();
     until("the log", || (backups(store)["logDeferred"]["through"] == revision).then_some(revision))
 }
 
 /// Writes what an idle Kubernetes does, and compacts it once the log has seen it.
-fn idle(store: &Store) {
+pub(super) fn idle(store: &Store) {
     let client = store.server.client();
     let revision = store.pause();
     let lease = client.call(&grant(600, 0)).id;

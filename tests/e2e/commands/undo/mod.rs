@@ -5,6 +5,7 @@ mod default_directory;
 mod gitops;
 mod mistakes;
 mod moments;
+mod released;
 mod safety;
 mod terminating;
 

@@ -1,17 +1,12 @@
 //! Fixtures of release 26275405: a server's description, the settings of a switch, the records of
-//! unfinished commands and of remaining steps, and the tagged snapshots of the volumes. The ignored
-//! tests write the same kinds for a new release.
+//! unfinished commands and of remaining steps, and the tagged snapshots of the volumes.
 
 use super::{
-    CARD, assert_serves_the_key, check_description, check_killed, insert_card, pack, pack_servers,
-    start_servers, unpack,
+    assert_serves_the_key, check_description, check_killed, insert_card, start_servers, unpack,
 };
-use crate::e2e::operation::interrupted::interrupt;
-use crate::e2e::operation::new_card::customise;
 use crate::e2e::operation::site::Site;
-use crate::e2e::operation::start::Start;
 use crate::e2e::operation::table::{self, Row};
-use crate::e2e::operation::volumes::{RESTIC, RESTORE, RUN, has_restic, persistent_volume};
+use crate::e2e::operation::volumes::{RESTIC, RESTORE, RUN, has_restic};
 
 const DESCRIBED: &str = "26275405-described-backup";
 /// Each has a board's card and disks after the row's command was killed.
@@ -38,7 +33,7 @@ const VOLUMES: &str = "26275405-volumes";
 /// The new card that has taken the last two of those snapshots. It still awaits [`PHOTO`].
 const AWAITING: &str = "26275405-64bit-awaiting";
 
-const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
+pub(super) const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
 const NOTES: &str = "/var/lib/rancher/k3s/storage/pvc-2_blog_data/notes";
 /// Lists the drop-ins that a switch has given k3s.
 const LIST_DROP_INS: &str = "find /etc -name bramble.yaml -o -name bramble.conf";
@@ -80,7 +75,11 @@ fn system_unfinished_commands_block_others_and_continue() {
 
 #[test]
 fn system_open_server_switches_again_and_leaves() {
-    let Some(site) = boot_card(OPEN) else { return };
+    check_open(OPEN);
+}
+
+pub(super) fn check_open(fixture: &str) {
+    let Some(site) = boot_card(fixture) else { return };
     site.ok(table::SWITCH);
     assert_serves_the_key(&site);
     assert_leaves(&site);
@@ -88,8 +87,12 @@ fn system_open_server_switches_again_and_leaves() {
 
 #[test]
 fn system_second_switch_keeps_low_wear_and_the_keys() {
+    check_low_wear(LOW_WEAR);
+}
+
+pub(super) fn check_low_wear(fixture: &str) {
     const KEYS: &str = "sha256sum /etc/bramble-k3s/*.key";
-    let Some(site) = boot_card(LOW_WEAR) else { return };
+    let Some(site) = boot_card(fixture) else { return };
     let keys = site.ok(KEYS);
     site.ok(table::SWITCH);
     assert_serves_the_key(&site);
@@ -103,8 +106,12 @@ fn system_second_switch_keeps_low_wear_and_the_keys() {
 
 #[test]
 fn system_servers_obey_their_clusters_directory() {
+    check_servers(SERVER, DIRECTORY);
+}
+
+pub(super) fn check_servers(server: &str, directory: &str) {
     let Some(mut site) = Site::boot() else { return };
-    start_servers(&site, SERVER, DIRECTORY);
+    start_servers(&site, server, directory);
     assert_serves_the_key(&site);
     site.ok(table::SYNC);
     assert_eq!(site.boards.voters(2), ["pi1", "pi2"]);
@@ -114,10 +121,14 @@ fn system_servers_obey_their_clusters_directory() {
 
 #[test]
 fn system_remaining_steps_are_reported_until_they_are_done() {
-    let Some(site) = boot_card(REMAINING) else { return };
+    check_remaining(REMAINING);
+}
+
+pub(super) fn check_remaining(fixture: &str) {
+    let Some(site) = boot_card(fixture) else { return };
     let status = await_finding(&site, "off-board-backups-ended");
     assert!(status.contains("/mnt/usb/bramble"), "{status}");
-    // The card also has the record of a step that later releases take themselves.
+    // The card of 0.9.0 also has the record of a step that later releases take themselves.
     assert!(!status.contains("k3s-restart"), "{status}");
     site.ok("bramble backup /mnt/usb");
     assert_eq!(site.ok("find /var/lib -name 'bramble-remaining-*.backups'"), "");
@@ -151,21 +162,6 @@ fn system_slow_snapshots_of_all_volumes_expire_once_each_has_its_own() {
 }
 
 #[test]
-fn system_copies_of_format_2_are_restored() {
-    let Some(site) = Site::boot().filter(has_restic) else { return };
-    unpack(&site, 1, "volumes-2");
-    site.ok("bramble restore /mnt/usb --yes");
-    assert_eq!(
-        site.ok(&format!("head -n 1 {PHOTO}; stat -c %u:%a:%s {PHOTO}")),
-        "second\n1000:640:16777216\n"
-    );
-    assert_eq!(
-        site.ok(&format!("rm {PHOTO}; {RESTORE} shop/data --at 1 >/dev/null; cat {PHOTO}")),
-        "first\n"
-    );
-}
-
-#[test]
 fn system_awaited_volume_is_filled_and_the_other_is_kept() {
     let Some(site) = Site::boot().filter(has_restic) else { return };
     unpack(&site, 1, VOLUMES);
@@ -177,59 +173,4 @@ fn system_awaited_volume_is_filled_and_the_other_is_kept() {
     // The record says that this volume's files are younger than the card, so the owner must choose.
     site.run(RESTORE).failure(1, "pvc-2_blog_data");
     assert_eq!(site.ok(&format!("cat {PHOTO} {NOTES}")), "first card\nincomplete\n");
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_described_backup_and_killed_commands() {
-    let site = Start::Switched.boot().unwrap();
-    customise(&site, 1);
-    site.ok("bramble backup /mnt/usb");
-    pack(&site, 1, DESCRIBED, "mnt/usb");
-    drop(site);
-    for (fixture, row) in KILLED {
-        pack(&interrupt(row).unwrap().site, 1, fixture, "etc mnt root var/lib");
-    }
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_switched_cards() {
-    for (fixture, flags) in [(OPEN, "--no-tls"), (LOW_WEAR, "--tls --low-wear")] {
-        let site = Start::Sqlite.boot().unwrap();
-        site.ok(&format!("bramble k3s switch --yes {flags}"));
-        pack(&site, 1, fixture, CARD);
-    }
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_servers() {
-    let site = Start::Cluster.boot().unwrap();
-    site.ok(table::SYNC);
-    pack_servers(&site, SERVER, DIRECTORY);
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_remaining_steps() {
-    const RESTORE_COPY: &str = "bramble restore copy.db.gz --yes";
-    let site = Start::NewCard.boot().unwrap();
-    site.ok(&format!("cp $(ls /mnt/usb/bramble/*.gz | tail -n 1) copy.db.gz; {RESTORE_COPY}"));
-    site.ok(&format!("./k3s install; {RESTORE_COPY}"));
-    site.ok("cd /var/lib; ls bramble-remaining-1.backups");
-    pack(&site, 1, REMAINING, CARD);
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_volumes() {
-    let site = Start::Switched.boot().unwrap();
-    site.ok(&format!("echo node-name: pi1 >/etc/rancher/k3s/config.yaml; install -D -o 1000 -m 640 /dev/null {PHOTO}"));
-    let volume = persistent_volume("data", PHOTO.trim_end_matches("/photo"), "pi1");
-    site.ok(&format!(
-        "bramble put /registry/persistentvolumes/data '{volume}'; bramble backup /mnt/usb"
-    ));
-    site.ok(&format!("echo first >{PHOTO}; {RUN}; echo second >{PHOTO}; truncate -s 16M {PHOTO}; {RUN}; bramble backup"));
-    pack(&site, 1, VOLUMES, "mnt/usb");
 }
