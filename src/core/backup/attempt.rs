@@ -157,15 +157,23 @@ impl BackupJob {
         Ok(report)
     }
 
-    /// Reads the newest chain again, and fails unless it is what was written. The member cannot
-    /// decrypt, and keeps the pieces' digests only in memory, so one from before its start fails too.
+    /// Reads the newest full backup and each committed piece of its log again, and fails unless
+    /// they are what was written. A listing would not show that the last pieces have vanished.
+    ///
+    /// The member cannot decrypt, and keeps the pieces' digests only in memory, so a piece from
+    /// before its start fails too.
     pub fn scrub(&self) -> Result<(), Fault> {
         let Some(full) = self.ledger.last_file() else { return Ok(()) };
         self.transfer.check(&full.name, self.ledger.file_digest(&full).unwrap_or_default())?;
-        for (number, piece) in (1..).zip(Chain::list(&self.transfer.destination, &full)?.pieces) {
+        let count = match self.link.committed() {
+            Some(count) => count,
+            // This process has not continued the log, which is off or cannot be continued.
+            None => Chain::list(&self.transfer.destination, &full)?.last_number(),
+        };
+        for number in 1..=count {
             let unknown = || Fault::new("its log was begun before the member's start");
-            let name = format!("{}/{}", log_name(&full), piece.name);
-            self.transfer.check(&name, &self.link.digest(number).ok_or_else(unknown)?)?;
+            let piece = self.link.sent(number).ok_or_else(unknown)?;
+            self.transfer.check(&format!("{}/{}", log_name(&full), piece.name), &piece.digest)?;
         }
         Ok(())
     }

@@ -8,7 +8,8 @@
 //!   at startup.
 //! - A failed attempt is logged, and retried after a minute, then at doubling delays up to the
 //!   interval.
-//! - Between two backups, a scrub reads the newest chain again. Damage causes a full backup.
+//! - Between two backups, a scrub reads the newest chain again. A damaged or missing file causes a
+//!   full backup.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};

@@ -30,6 +30,14 @@ pub struct Base {
     pub summary: Option<Arc<Summary>>,
 }
 
+/// A piece that this process has written.
+#[derive(Clone)]
+pub(crate) struct SentPiece {
+    pub name: String,
+    /// The SHA-256 of the stored bytes, in base64.
+    pub digest: String,
+}
+
 /// A handle to the shared state.
 #[derive(Clone, Default)]
 pub struct Link(Arc<(Mutex<State>, Condvar)>);
@@ -45,8 +53,11 @@ struct State {
     is_full_due: bool,
     /// The store is behind its own log, so its backups belong to a history that it has left.
     has_gone_back: bool,
-    /// The digest of each piece that this process has added to the log of `base`, by its number.
-    digests: BTreeMap<u32, String>,
+    /// The pieces that this process has added to the log of `base`, by their numbers. The last may
+    /// not be committed yet.
+    sent: BTreeMap<u32, SentPiece>,
+    /// The number of committed pieces in that log. `None` until the log's thread has found its end.
+    committed: Option<u32>,
     is_stopping: bool,
     is_stopped: bool,
 }
@@ -62,7 +73,8 @@ impl Link {
                 needs_full: false,
                 is_full_due: false,
                 has_gone_back: false,
-                digests: BTreeMap::new(),
+                sent: BTreeMap::new(),
+                committed: None,
                 ..*state
             };
             self.0.1.notify_all();
@@ -127,12 +139,32 @@ impl Link {
         (state.base.clone().filter(|_| is_new), state.is_stopping)
     }
 
-    pub(super) fn set_digest(&self, number: u32, digest: String) {
-        self.lock().digests.insert(number, digest);
+    /// Records a piece before it is committed. The call is ignored if the log's thread still works
+    /// on the previous chain.
+    pub(super) fn add_sent(&self, number: u32, piece: SentPiece) {
+        let mut state = self.lock();
+        if !state.is_base_new {
+            state.sent.insert(number, piece);
+        }
     }
 
-    pub(crate) fn digest(&self, number: u32) -> Option<String> {
-        self.lock().digests.get(&number).cloned()
+    /// Records that the destination has accepted the first `count` pieces. The call is ignored if
+    /// the log's thread still works on the previous chain.
+    pub(super) fn set_committed(&self, count: u32) {
+        let mut state = self.lock();
+        if !state.is_base_new {
+            state.committed = Some(count);
+        }
+    }
+
+    /// The number of pieces that the destination must have, if the log's thread knows it.
+    pub(crate) fn committed(&self) -> Option<u32> {
+        self.lock().committed
+    }
+
+    /// The piece with this `number`, unless an earlier process wrote it.
+    pub(crate) fn sent(&self, number: u32) -> Option<SentPiece> {
+        self.lock().sent.get(&number).cloned()
     }
 
     pub(super) fn set_gone_back(&self) {

@@ -24,7 +24,7 @@
 //!   has the revisions since its end. Otherwise a new one begins, as after a single member's power
 //!   cut.
 //! - **A piece or the full backup disappears or changes its size:** a new chain begins within 60
-//!   pieces. The scrub (`backup/schedule.rs`) finds any other damage.
+//!   pieces, or at the next scrub (`backup/schedule.rs`), which also finds any other damage.
 //! - **A clean shutdown:** the last changes are sent. The shutdown waits at most 5 s for that.
 //!   `bramble-backup-mount@.service` delays the unmounting.
 //!
@@ -61,7 +61,7 @@ use super::chain::{
     Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces, seems_whole,
 };
 use super::format::Header;
-use super::link::{Base, Link};
+use super::link::{Base, Link, SentPiece};
 use crate::backup::destination::Destination;
 use crate::backup::directory;
 use crate::backup::encoder::{Compression, Encoding};
@@ -269,6 +269,7 @@ impl LogSender {
             Some(tail) => tail,
             None => self.find_tail(&base)?,
         };
+        self.link.set_committed(tail.number);
         match tail.excess(self.server.used_bytes()) {
             0 => {}
             1 => self.request_full("the log is long"),
@@ -459,9 +460,11 @@ impl LogSender {
             self.ledger.begin_upload(&path, id)
         })?;
         self.unverified = Some((name.to_owned(), encoded.file_digest.clone()));
-        self.link.set_digest(number, encoded.file_digest.clone());
+        let piece = SentPiece { name: name.to_owned(), digest: encoded.file_digest.clone() };
+        self.link.add_sent(number, piece);
         let size = encoded.bytes;
         transfer.commit_without_download(name, encoded)?;
+        self.link.set_committed(number);
         self.sizes.push(size);
         self.unverified = None;
         self.ledger.end_upload(&path);

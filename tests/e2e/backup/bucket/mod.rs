@@ -181,6 +181,19 @@ fn upload_that_cannot_be_read_back_is_kept() {
 }
 
 #[test]
+fn scrub_replaces_a_chain_whose_last_piece_has_vanished() {
+    let mock = Mock::start();
+    let server = builder(&mock.url()).flag(EVERY_SECOND).flag("--scrub-interval=1s").start();
+    put_and_wait(&server, "first");
+    put_and_wait(&server, "second");
+    let piece = mock.keys().into_iter().rfind(|key| key.contains(".log/")).unwrap();
+    mock.state().objects.remove(&piece);
+    until("a full backup with both keys", || {
+        mock.keys().into_iter().find(|key| key.ends_with("-rev3.db.gz"))
+    });
+}
+
+#[test]
 fn log_survives_failed_requests_and_expires_with_its_backup() {
     let mock = Mock::start();
     let server = builder(&mock.url()).flag(EVERY_SECOND).flag("--backup-retention=1").start();

@@ -434,6 +434,45 @@ fn scrub_replaces_a_damaged_chain() {
 }
 
 #[test]
+fn scrub_replaces_a_chain_whose_last_files_have_vanished() {
+    let keys_dir = TempDir::new().unwrap();
+    let (recipient, identity) = age_keys(keys_dir.path());
+    let encrypt = format!("--backup-recipient={recipient}");
+    // The number of files that remain, of the full backup and its two pieces.
+    for (flag, remaining) in [(EVERY_SECOND, 2), (&encrypt, 1), (EVERY_SECOND, 0)] {
+        let dir = TempDir::new().unwrap();
+        let server = start(dir.path(), &["--scrub-interval=1s", flag]);
+        put_and_wait(&server, "x");
+        put_and_wait(&server, "y");
+        let files = [entries(dir.path(), ".db.gz"), pieces(dir.path())].concat();
+        for path in &files[remaining..] {
+            fs::remove_file(path).unwrap();
+        }
+        until("a new chain", || {
+            (server.log().matches("saved a backup").count() == 2).then_some(())
+        });
+        let restored = restore(text(dir.path()), &["--identity", text(&identity)]).0;
+        assert_eq!(keys(&restored), "first x y", "{remaining} files remained");
+    }
+}
+
+#[test]
+fn scrub_misses_no_piece_from_before_the_start() {
+    let dir = TempDir::new().unwrap();
+    let mut server = start(dir.path(), &[]);
+    put_and_wait(&server, "x");
+    server.terminate();
+    server.add_flag("--scrub-interval=2s");
+    server.restart();
+    wait_for_metric(&server, "unsaved_revisions 0");
+    fs::remove_file(&pieces(dir.path())[0]).unwrap();
+    until("a new chain", || {
+        entries(dir.path(), "m1-000002").pop().filter(|path| !text(path).ends_with(".part"))
+    });
+    assert_eq!(keys(&restore(text(dir.path()), &[]).0), "first x");
+}
+
+#[test]
 fn scrub_finds_damage_in_an_encrypted_piece_from_before_the_start() {
     let dir = TempDir::new().unwrap();
     let (recipient, identity) = age_keys(dir.path());
