@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::directory;
 use super::input::WatchedReader;
 use super::names::BackupFile;
+use super::placement::Placement;
 use super::s3::{Bucket, REQUEST_TIMEOUT, Upload};
 use super::stream::STALL_TIMEOUT;
 use crate::config::{Backups, BucketSettings, Env, lossless};
@@ -117,12 +118,13 @@ impl Destination {
         }
     }
 
-    /// Whether this is a bucket, a share or a FUSE mount, as opposed to a disk of this machine.
+    /// Whether this is a bucket, a share, a FUSE mount or a network disk, as opposed to a disk of this machine.
     pub fn leaves_board(&self) -> bool {
         match self {
-            Destination::Directory(dir) => {
-                directory::access(dir, |dir| Ok(host::is_remote(dir))).unwrap_or(true)
-            }
+            Destination::Directory(dir) => directory::access(dir, |dir| {
+                Ok(host::is_remote(dir) || Placement::is_on_network_disk(dir))
+            })
+            .unwrap_or(true),
             Destination::Bucket(_) => true,
         }
     }

@@ -46,6 +46,21 @@ impl Placement {
         Some(Placement { file_system: mount.device, disks })
     }
 
+    /// Whether `dir`, or else its nearest ancestor that exists, is on a disk of another machine. The
+    /// root file system does not count, because a board that boots from one has all its files there.
+    pub(super) fn is_on_network_disk(dir: &Path) -> bool {
+        let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+        let Some(placement) = Placement::of(existing) else { return false };
+        placement.has_network_disk()
+            && !Placement::of(Path::new("/"))
+                .is_some_and(|root| root.shares_file_system(&placement))
+    }
+
+    /// Whether one of the disks is an iSCSI, NBD or RBD device.
+    fn has_network_disk(&self) -> bool {
+        self.disks.iter().any(|disk| is_network_disk(disk))
+    }
+
     /// Whether both directories draw on the same free space.
     pub fn shares_file_system(&self, other: &Placement) -> bool {
         self.file_system == other.file_system
@@ -55,6 +70,20 @@ impl Placement {
     pub fn shares_device(&self, other: &Placement) -> bool {
         self.shares_file_system(other) || !self.disks.is_disjoint(&other.disks)
     }
+}
+
+/// Whether `disk` in sysfs is called `nbdN` or `rbdN`, or belongs to an iSCSI session, which is its
+/// ancestor `sessionN`.
+fn is_network_disk(disk: &Path) -> bool {
+    let is_numbered = |path: &Path, prefix: &str| {
+        let number = path.file_name().and_then(|name| name.to_str()?.strip_prefix(prefix));
+        number.is_some_and(|number| number.parse::<u32>().is_ok())
+    };
+    // The name of a ZFS pool is relative, and its owner's choice.
+    disk.is_absolute()
+        && (is_numbered(disk, "nbd")
+            || is_numbered(disk, "rbd")
+            || disk.ancestors().any(|parent| is_numbered(parent, "session")))
 }
 
 /// The disks under the block device at `link` in sysfs. A partition is a subdirectory of its disk,
@@ -99,6 +128,37 @@ mod tests {
         ] {
             assert_eq!(placement(one).shares_device(&placement(other)), expected, "{one}, {other}");
             assert!(!placement(one).shares_file_system(&placement(other)));
+        }
+    }
+
+    #[test]
+    fn network_disks_are_found_below_partitions_and_stacked_devices() {
+        for (disk, expected) in [
+            ("platform/host2/session1/target2:0:0/2:0:0:1/block/sdb", true),
+            ("virtual/block/nbd0", true),
+            ("rbd/0/block/rbd12", true),
+            ("platform/usb2/host0/target0:0:0/0:0:0:0/block/sdb", false),
+            ("platform/mmc0/block/mmcblk0", false),
+        ] {
+            let sysfs = tempfile::tempdir().unwrap();
+            let path = |device: &str| sysfs.path().join(device);
+            let partition = format!("{disk}/part1");
+            fs::create_dir_all(path(&partition)).unwrap();
+            fs::write(path(&partition).join("partition"), "").unwrap();
+            fs::create_dir(path("sda")).unwrap();
+            // A logical volume on an encrypted mirror, whose other half is local.
+            let stack =
+                [("md0", "sda"), ("md0", partition.as_str()), ("dm-0", "md0"), ("dm-1", "dm-0")];
+            for (number, (device, part)) in stack.into_iter().enumerate() {
+                let slaves = path(device).join("slaves");
+                fs::create_dir_all(&slaves).unwrap();
+                std::os::unix::fs::symlink(path(part), slaves.join(number.to_string())).unwrap();
+            }
+            for device in [disk, partition.as_str(), "md0", "dm-1"] {
+                let placement =
+                    Placement { file_system: device.into(), disks: whole_disks(&path(device)) };
+                assert_eq!(placement.has_network_disk(), expected, "{device} on {disk}");
+            }
         }
     }
 
