@@ -67,6 +67,32 @@ fn system_share_gets_a_new_key_only_once_the_owner_has_saved_it() {
 }
 
 #[test]
+fn system_share_with_encrypted_backups_gets_no_second_key() {
+    let Some(site) = Start::Switched.boot().and_then(mount_shares) else { return };
+    save_key(&site, "wrong", "bramble backup /mnt/nas");
+    let assert_offers_no_key = |command: &str| {
+        let screen = site.run(&format!("yes | script -qec '{command}' /dev/null")).text();
+        let is_refused = screen.contains("already has encrypted") && !screen.contains("AGE-SECRET");
+        assert!(is_refused, "{command}: {screen}");
+    };
+    wipe_card(&site, 1);
+    site.refuses("bramble backup /mnt/nas --yes", 1, "--identity key.txt");
+    assert_offers_no_key("bramble backup /mnt/nas");
+
+    // The owner names the share in the settings.
+    site.ok(
+        "echo ETCD_BACKUP_DIR=/mnt/nas/bramble >/etc/default/bramble; systemctl restart bramble",
+    );
+    assert_offers_no_key("bramble backup");
+
+    // Another board's backups count too.
+    wipe_card(&site, 1);
+    site.ok("cd /mnt/nas/bramble; for file in *.age; do mv $file other$file; done");
+    install_with_snapshots_on_share(&site);
+    assert_offers_no_key("bramble k3s switch");
+}
+
+#[test]
 fn system_no_encryption_lasts_as_long_as_its_destination() {
     let Some(site) = Start::Switched.boot().and_then(mount_shares) else { return };
     site.ok("bramble backup /mnt/usb --no-encryption");

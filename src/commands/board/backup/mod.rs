@@ -151,8 +151,12 @@ impl BackupArgs {
         let is_same = installed_destination(service).is_some_and(|own| own.is_same(destination));
         let is_kept_plain = is_same && service.key_policy() == KeyPolicy::SendPlain;
         let policy = KeyPolicy::new(service.encryption().recipients()?, is_kept_plain);
+        if !policy.is_undecided(destination) {
+            return Ok(policy);
+        }
+        new_key::check_may_offer(destination)?;
         let can_ask = operation.consent.can_ask();
-        if !policy.is_undecided(destination) || can_ask && operation.consent.dry_run {
+        if can_ask && operation.consent.dry_run {
             return Ok(policy);
         }
         let place = destination.to_string();
@@ -238,7 +242,7 @@ fn offer_encryption(service: &Service, operation: &Operation) -> Result<Option<K
         return Ok(None);
     }
     // The status prints the command for the key that the other members have.
-    if service.encryption() != Encryption::Off {
+    if service.encryption() != Encryption::Off || !new_key::may_offer(&destination) {
         return Ok(None);
     }
     let recipient = new_key::offer(&destination.to_string(), "take a backup as before")?;

@@ -42,11 +42,13 @@ pub fn announce(card: &Card, place: &Destination) -> String {
 }
 
 /// The bucket or share of k3s's snapshots, if the backups would go there without the owner's choice
-/// about their encryption.
+/// about their encryption, and it may get a new key.
 pub fn undecided_place(service: &Service, settings: &Settings) -> Result<Option<String>> {
     let Some(destination) = Snapshots::of(settings).destination else { return Ok(None) };
     let card = plan_card(service, destination, Encryption::Off)?;
-    Ok(card.undecided_destination().map(ToString::to_string))
+    let place =
+        card.undecided_destination().filter(|place| new_key::check_may_offer(place).is_ok());
+    Ok(place.map(ToString::to_string))
 }
 
 /// Offers the owner a key for the backups in `place`. It needs a terminal.
@@ -92,9 +94,10 @@ pub fn take_over_snapshots(
     let mut service = Service::inspect()?;
     if let Some(destination) = destination {
         let mut card = plan_card(&service, destination.clone(), encryption)?;
-        if operation.consent.can_ask()
+        if let Some(undecided) = card.undecided_destination()
+            && new_key::may_offer(undecided)
+            && operation.consent.can_ask()
             && !operation.consent.dry_run
-            && let Some(undecided) = card.undecided_destination()
         {
             card = plan_card(&service, destination, offer_key(&undecided.to_string())?)?;
         }

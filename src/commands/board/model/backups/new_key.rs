@@ -6,16 +6,40 @@
 use std::fs::File;
 use std::io::{self, Write as _};
 
-use bramble_core::backup::{Recipient, SecretKey};
+use bramble_core::backup::{Destination, Recipient, SecretKey, is_missing};
 use bramble_core::escape;
 
 use crate::terminal::{Result, ask, failure, wrap_for};
 
 const PROMPT: &str = "Paste the key from your saved copy: ";
 
+/// Fails if `destination` has encrypted backups of any board, or cannot be listed. The owner would
+/// save a new key over the only one that opens them.
+pub fn check_may_offer(destination: &Destination) -> Result<()> {
+    let is_new = matches!(destination, Destination::Directory(dir) if is_missing(dir));
+    if is_new || !destination.backups()?.iter().any(|backup| backup.is_encrypted) {
+        return Ok(());
+    }
+    Err(failure(format!("{destination} already has encrypted backups, which a new key would not open")).remedy(
+        "Keep their key.txt. On a new card, first give that place and --identity key.txt to `sudo bramble restore`. To only \
+         send further backups there, give `sudo bramble backup` --recipient with the public key, which `age-keygen -y key.txt` \
+         prints, or --no-encryption",
+    ))
+}
+
+/// Like [`check_may_offer`], for a command that continues without a key. It prints the reason.
+pub fn may_offer(destination: &Destination) -> bool {
+    let checked = check_may_offer(destination);
+    if let Err(reason) = &checked {
+        println_escaped!("Note: {reason}.");
+    }
+    checked.is_ok()
+}
+
 /// Shows a new secret key for the backups in `place`, and returns its public key once the owner has
 /// entered the secret one. Returns `None` after an empty line or the end of the input.
 /// `if_declined` completes the sentence "Press Enter alone to ...". Fails without a terminal.
+/// The place must have passed [`check_may_offer`].
 pub fn offer(place: &str, if_declined: &str) -> Result<Option<Recipient>> {
     let key = SecretKey::generate();
     let lines = [
