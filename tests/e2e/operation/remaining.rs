@@ -2,6 +2,7 @@
 
 use super::site::{BOARDS, Site, THREE_BOARDS};
 use super::start::{Start, set_up_servers, wipe_card};
+use crate::support::wait::until;
 
 fn warns(site: &Site, id: &str) -> bool {
     site.problems(1).iter().any(|finding| finding.id == id)
@@ -95,4 +96,31 @@ fn system_removal_is_reported_in_eight_lines() {
     set_up_servers(&site, THREE_BOARDS);
     let output = site.ok("bramble cluster remove pi3 --ssh 2>&1");
     assert!(output.lines().count() <= 8 && output.contains("pi3 is removed"), "{output}");
+}
+
+#[test]
+fn system_removed_board_keeps_access_only_for_a_running_server() {
+    let Some(site) = Site::boot_with(THREE_BOARDS) else { return };
+    set_up_servers(&site, THREE_BOARDS);
+    let can_read = |number: u8, dir: &str| {
+        let tls = format!("--cacert={dir}/ca.crt --cert={dir}/client.crt --key={dir}/client.key");
+        let read = format!("bramble --endpoints=https://10.79.0.1:2379 {tls} get key");
+        site.run_on(number, &read).code == Some(0)
+    };
+    let installed = "/etc/bramble-cluster";
+    site.run_on(3, &format!("cp -r {installed} old")).success();
+    assert!(can_read(3, "old"));
+    for _ in 0..2 {
+        site.ok("bramble cluster remove pi3 --ssh");
+        until("the old key to be refused", || (!can_read(3, "old")).then_some(()));
+        assert!(can_read(3, installed));
+        site.run_on(3, "./k3s keys").success();
+    }
+
+    site.run_on(2, "systemctl stop k3s").success();
+    site.ok("bramble cluster remove pi2 --ssh");
+    until("the stopped server to be refused", || (!can_read(2, installed)).then_some(()));
+
+    site.ok("bramble cluster revoke pi3 --ssh; bramble cluster remove pi3 --ssh");
+    until("the revoked server to be refused", || (!can_read(3, installed)).then_some(()));
 }

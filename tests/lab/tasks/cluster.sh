@@ -219,12 +219,11 @@ task_purge_member() {
 
 # The k3s of a board that leaves uses the other members, until the board returns.
 task_remove_add() {
-    local redirect='sudo bramble cluster install /etc/bramble-cluster --remove pi3'
     rehearsed laptop 'bramble cluster remove pi3 --ssh'
     fails pi3 'sudo bramble status' 'bramble.service is turned off'
     check_data
     on pi3 'grep renew-deadline=30s /etc/rancher/k3s/config.yaml.d/bramble.yaml'
-    changes_nothing on pi3 "$redirect"
+    on pi1 'grep -w pi3 /etc/bramble-cluster/revoked.txt'
     members=(pi1 pi2)
     check_healthy
     on laptop "bramble cluster add $(places pi3)--ssh --yes"

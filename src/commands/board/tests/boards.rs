@@ -240,8 +240,11 @@ impl Boards {
         match (&action, &facts.others) {
             (Action::Update, _) => {
                 let removed = self.remove(at, &step.remove, &folder);
-                if !step.no_wait
-                    && facts.installed.as_ref().unwrap().record.revoked == folder.record.revoked
+                let is_leaving = |name: &String| folder.record.roster.get(name).is_none();
+                let may_end_quorum = step.remove.iter().any(is_leaving) && self.has_quorum(at);
+                if may_end_quorum
+                    || !step.no_wait
+                        && facts.installed.as_ref().unwrap().record.revoked == folder.record.revoked
                 {
                     removed?;
                 }

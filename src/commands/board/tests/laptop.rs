@@ -60,7 +60,7 @@ impl Laptop {
         };
         let serving: Vec<usize> =
             (0..COUNT).filter(|&at| boards.serves_data(at)).filter(is_seen).collect();
-        let revoked = keys_to_refuse(command, &self.directory, run.has_ssh, &serving, boards);
+        let revoked = keys_to_refuse(command, &serving, boards);
         self.save(&plan, boards);
         let reports = self.install(&plan, run, boards);
         let now: Vec<usize> = (0..COUNT).filter(|&at| boards.serves_data(at)).collect();
@@ -131,13 +131,7 @@ impl Laptop {
 }
 
 /// The keys that the `serving` members refuse, and those in use that `command` revokes.
-fn keys_to_refuse(
-    command: &Command,
-    directory: &Directory,
-    has_ssh: bool,
-    serving: &[usize],
-    boards: &Boards,
-) -> Vec<Fingerprint> {
+fn keys_to_refuse(command: &Command, serving: &[usize], boards: &Boards) -> Vec<Fingerprint> {
     let is_gone = |name: &str| {
         let host = &boards.hosts[number(name)];
         host.is_off || host.installed.is_none()
@@ -145,13 +139,7 @@ fn keys_to_refuse(
     let revoked_name = match command {
         Command::Revoke { name, .. } => name.as_str(),
         Command::Replace { dead, .. } if is_gone(dead) => dead,
-        Command::Remove(names)
-            if has_ssh
-                && is_gone(&names[0])
-                && directory.record.roster.get(&names[0]).is_some() =>
-        {
-            &names[0]
-        }
+        Command::Remove(names) => &names[0],
         _ => "",
     };
     let mut keys = Vec::new();

@@ -125,7 +125,7 @@ folder_command! {
 }
 
 folder_command! {
-    /// Take boards out of the cluster, and revoke the keys of those that are dead.
+    /// Take boards out of the cluster, and revoke their keys.
     #[argh(name = "remove", example = "{command_name} pi4 pi5 --ssh")]
     struct Remove {
         /// the name of a board

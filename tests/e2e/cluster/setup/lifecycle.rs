@@ -181,11 +181,13 @@ fn soak_new_keys_and_removals_cost_no_quorum() {
     boards.sh("bramble cluster remove pi2 --ssh").success();
     boards.on(3, "grep -w pi2 /etc/bramble-cluster/revoked.txt").success();
     assert_eq!(boards.voters(3), ["pi1", "pi3"]);
-    // A running board keeps its keys for its k3s, also if the command is repeated.
+    // A running board loses its keys too, even as one of two. Without k3s, it gets no new one.
+    let key = boards.on(1, "cat /etc/bramble-cluster/client.key").success();
     for _ in 0..2 {
         boards.sh("bramble cluster remove pi1 --ssh").success();
     }
-    assert_eq!(boards.on(3, "grep -w pi1 /etc/bramble-cluster/revoked.txt").code, Some(1));
+    boards.on(3, "grep -w pi1 /etc/bramble-cluster/revoked.txt").success();
+    assert_eq!(boards.on(1, "cat /etc/bramble-cluster/client.key").success(), key);
     assert_eq!(boards.voters(3), ["pi3"]);
     assert_ne!(boards.sh("bramble cluster remove pi3 --ssh").code, Some(0));
     boards.readdress(&[(3, "10.80.0.3")]);

@@ -33,7 +33,7 @@ pub fn issue(options: &Options, name: &str) -> Result<()> {
     let mut directory = workspace.directory.clone();
     directory.clients.retain(|client| client != name);
     directory.clients.push(name.to_owned());
-    workspace.save(directory, &[folder_name(name)])?;
+    workspace.save(directory, &[folder_name(name)], &[])?;
     println_escaped!("Copy {} to the application.", dir.display());
     print_usage(name);
     Ok(())

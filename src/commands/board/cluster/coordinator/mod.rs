@@ -149,7 +149,7 @@ pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
     if !options.consent.agree(&plan)? {
         return Ok(Outcome::default());
     }
-    workspace.save(rollout.directory.clone(), &rollout.renewed)?;
+    workspace.save(rollout.directory.clone(), &rollout.renewed, &rollout.servers)?;
     let incomplete = steps.take()?;
     let mut reached = Vec::new();
     let directory = &rollout.directory;

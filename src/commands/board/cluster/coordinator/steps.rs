@@ -6,7 +6,6 @@ use bramble_core::escape::shell_word;
 use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
-use crate::board::model::pki::kubernetes::{K3S_SETTINGS, OWN_MEMBER};
 use crate::board::model::pki::roster::Board;
 use crate::terminal::{CommandError, Plan, Result, failure, warn};
 
@@ -48,12 +47,9 @@ impl Steps<'_> {
                 println_lossy!(
                     "Next, with Bramble installed on each board, run these steps in order. With --ssh, this command runs them.\n"
                 );
-                for board in &self.rollout.disabled {
-                    println_lossy!(
-                        "  ssh -t {} sudo {}",
-                        self.options.ssh.login(&board.addresses[0]),
-                        self.redirect_command()
-                    );
+                for board in &self.rollout.servers {
+                    println_escaped!("  # Only if {} stays a Kubernetes server:", board.name);
+                    println_escaped!("  {}", self.install_line(board, &self.redirect_flags()));
                 }
                 self.print(&self.rollout.installs);
             }
@@ -96,32 +92,26 @@ impl Steps<'_> {
         Ok(None)
     }
 
-    /// Points the k3s of each removed board at the remaining members, before its own member stops.
+    /// Gives the k3s of each removed board its new key and the remaining members, before those refuse
+    /// the old key.
     fn redirect_servers(&self) {
-        let redirect = self.redirect_command();
-        for board in &self.rollout.disabled {
-            println_lossy!("Pointing any k3s server on {} at the other members.", board.name);
-            // A server that has all endpoints needs no change.
-            let condition = format!(
-                "{} && grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0",
-                is_this_board(board)
-            );
-            if let Err(why) =
-                self.options.ssh.run_as_root_if(&board.addresses[0], &condition, &redirect)
-            {
+        let flags = self.redirect_flags();
+        for board in &self.rollout.servers {
+            let name = &board.name;
+            println_lossy!("Pointing any k3s server on {name} at the other members.");
+            let dir = self.options.dir.join(name);
+            if let Err(why) = self.options.ssh.install(&board.addresses[0], &dir, &flags) {
                 println_escaped!(
-                    "Warning: {why}. If {} stays a k3s server, run `sudo {redirect}` there.",
-                    board.name
+                    "Warning: {why}. If {name} stays a k3s server, upgrade its Bramble to this release, and run: {}",
+                    self.install_line(board, &flags)
                 );
             }
         }
     }
 
-    /// The command that points the k3s of a removed board at the remaining members.
-    fn redirect_command(&self) -> String {
-        let removals: String =
-            self.rollout.disabled.iter().map(|board| format!(" --remove {}", board.name)).collect();
-        format!("bramble cluster install {INSTALLED}{removals}")
+    /// The flags with which `cluster install` does that, each after a space.
+    fn redirect_flags(&self) -> String {
+        self.rollout.disabled.iter().map(|board| format!(" --remove {}", board.name)).collect()
     }
 
     /// Returns the failures of the installs that only warn, each as a phrase with its remedy.
@@ -172,17 +162,22 @@ impl Steps<'_> {
         switches.chain(install.remove.iter().map(|name| format!(" --remove {name}"))).collect()
     }
 
+    /// The shell command that copies the folder of `board` there, and installs it with `flags`.
+    fn install_line(&self, board: &Board, flags: &str) -> String {
+        let ssh = &self.options.ssh;
+        let name = &board.name;
+        let source = shell_word(&self.options.dir.join(name));
+        let target = ssh.scp_target(&board.addresses[0]);
+        let login = ssh.login(&board.addresses[0]);
+        format!(
+            "scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}"
+        )
+    }
+
     fn print<'b>(&self, installs: impl IntoIterator<Item = &'b Install>) {
         let ssh = &self.options.ssh;
         for install in installs {
-            let name = &install.board.name;
-            let source = shell_word(&self.options.dir.join(name));
-            let target = ssh.scp_target(&install.board.addresses[0]);
-            let login = ssh.login(&install.board.addresses[0]);
-            let flags = self.flags(install);
-            println_escaped!(
-                "  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}"
-            );
+            println_escaped!("  {}", self.install_line(&install.board, &self.flags(install)));
         }
         for board in &self.rollout.disabled {
             println_lossy!("  ssh -t {} sudo {DISABLE}", ssh.login(&board.addresses[0]));

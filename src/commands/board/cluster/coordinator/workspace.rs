@@ -19,7 +19,7 @@ use bramble_core::plural::counted;
 use super::facts::Directory;
 use crate::board::cluster::member::configuration;
 use crate::board::cluster::member::settings::MemberSettings;
-use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, ROSTER};
+use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, REVOKED, ROSTER};
 use crate::board::model::pki::certificates::{self, Authority, Issuance};
 use crate::board::model::pki::client_folder;
 use crate::board::model::pki::record::Record;
@@ -76,8 +76,9 @@ impl<'a> Workspace<'a> {
     }
 
     /// Writes `new` with all its folders. Existing certificates are kept, except in the folders
-    /// that `renewed` names. A revoked key is replaced.
-    pub fn save(&mut self, new: Directory, renewed: &[String]) -> Result<()> {
+    /// that `renewed` names. A revoked key is replaced, but for the former boards `servers` only the
+    /// client's.
+    pub fn save(&mut self, new: Directory, renewed: &[String], servers: &[Board]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         if self.lock.is_none() {
             folder::create_dir(dir, 0o700)?;
@@ -100,7 +101,7 @@ impl<'a> Workspace<'a> {
         if old.ca.is_none() {
             self.create_ca()?;
         }
-        self.issue(renewed)?;
+        self.issue(renewed, servers)?;
         self.write_folders(roster)?;
         match renewed {
             [] if self.options.ssh.is_enabled => {}
@@ -143,7 +144,7 @@ impl<'a> Workspace<'a> {
     }
 
     /// Gives each folder its keys and certificates, and records the keys.
-    fn issue(&mut self, renewed: &[String]) -> Result<()> {
+    fn issue(&mut self, renewed: &[String], servers: &[Board]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         let authority = Authority::load(dir)?;
         let Record { roster, issued, revoked, .. } = &mut self.directory.record;
@@ -159,6 +160,12 @@ impl<'a> Workspace<'a> {
         };
         for board in &roster.boards {
             fill(&board.name, &|path, issuance| authority.issue(board, path, issuance))?;
+        }
+        for board in servers {
+            fill(&board.name, &|path, issuance| {
+                authority.issue_root_client(path, issuance)?;
+                folder::write(path.join(REVOKED), &issuance.revoked.to_text())
+            })?;
         }
         for client in &self.directory.clients {
             fill(&client_folder::folder_name(client), &|path, issuance| {

@@ -1,10 +1,10 @@
-//! Changes the endpoints of the Kubernetes server on a board that leaves the cluster.
+//! Changes the endpoints and the key of the Kubernetes server on a board that leaves the cluster.
 
 use std::path::Path;
 
 use super::install_plan::Folder;
 use crate::board::follow::follow;
-use crate::board::machine::folder::INSTALLED;
+use crate::board::machine::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED};
 use crate::board::model::k3s::{Installation, Role};
 use crate::board::model::pki::kubernetes::{self, Endpoints};
 use crate::board::operation::Operation;
@@ -12,8 +12,10 @@ use crate::terminal::progress::omit_details;
 use crate::terminal::{Plan, Result, failure};
 
 /// Points the k3s of a removed board at the members that remain. `installed` is the board's last
-/// folder.
+/// folder, and `dir` has its new client key. Only a Kubernetes server takes that, so that any other
+/// card keeps no valid key.
 pub fn use_other_members(
+    dir: &Path,
     installed: &Folder,
     removed: &[String],
     operation: &Operation,
@@ -29,12 +31,28 @@ pub fn use_other_members(
     if operation.consent.dry_run {
         plan.say("Plan: point any k3s server on this board at the other members.");
     }
-    if Installation::read().is_ok_and(|k3s| k3s.role == Role::Kubeadm) {
+    let k3s = Installation::read()?;
+    let is_enabled = k3s.unit.is_some_and(|unit| unit.property("UnitFileState") == "enabled");
+    let is_server = match k3s.role {
+        Role::Server(_) => k3s.role.has_process() || is_enabled,
+        Role::Kubeadm | Role::OtherUnit(_) => true,
+        Role::Absent | Role::Agent => false,
+    };
+    if is_server {
+        let name = &installed.board.name;
+        plan.say(format!("The server on {name} gets a new client key. When it stops for good, run `bramble cluster revoke {name} --ssh`."));
+    }
+    if k3s.role == Role::Kubeadm {
         plan.say(format!("Copy the other members' endpoints from {INSTALLED}/kubeadm.yaml to the API server's --etcd-servers."));
     }
     omit_details();
     if operation.agree(&plan)?.is_none() {
         return Ok(());
+    }
+    if is_server {
+        for name in [CLIENT_KEY, CLIENT_CERT] {
+            folder::write(Path::new(INSTALLED).join(name), &folder::read(dir.join(name))?)?;
+        }
     }
     kubernetes::write(Path::new(INSTALLED), INSTALLED, Endpoints::Remote, &remaining)?;
     follow(&Vec::from_iter(boards), true)

@@ -101,11 +101,15 @@ fn is_by_hand(dir: &Path, board: &Board) -> bool {
 /// Fails unless `dir` is an intact folder of this board.
 fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
     let folder = read_folder(dir)?;
-    if options.remove.contains(&folder.board.name) && dir != Path::new(INSTALLED) {
+    if !options.remove.contains(&folder.board.name) {
+        certificates::check(dir)?;
+    } else if folder.keys.iter().any(|key| folder.record.revoked.contains(key)) {
+        // `cluster remove` has revoked its member's key, and replaced its client's.
+        certificates::check_pair(dir, CLIENT_CERT, CLIENT_KEY)?;
+    } else {
         return Err(misuse(format!("{} cannot remove itself", folder.board.name))
-            .hint("use --remove on a board that stays"));
+            .hint("run `bramble cluster remove` where you keep the CA's directory"));
     }
-    certificates::check(dir)?;
     check_is_this_board(&folder.board).map(|()| folder)
 }
 
@@ -114,7 +118,8 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     let folder = check_folder(dir, options)?;
     let board = folder.board.clone();
     if options.remove.contains(&board.name) {
-        return endpoints::use_other_members(&folder, &options.remove, operation);
+        let installed = read_folder(Path::new(INSTALLED))?;
+        return endpoints::use_other_members(dir, &installed, &options.remove, operation);
     }
     let mut service = Service::inspect_directories()?;
     service.check_disk_is_mounted()?;
@@ -304,7 +309,12 @@ impl Installer<'_> {
         let removed =
             removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls);
         // A refusal must not keep a revocation from being installed. `complete` then reports it.
-        if self.new_revocations() == 0 && !self.options.no_wait {
+        // A board that only leaves the roster is no threat, and the quorum may still need it.
+        let is_leaving = |name: &String| self.record.roster.get(name).is_none();
+        let may_end_quorum = removed.is_err()
+            && self.options.remove.iter().any(is_leaving)
+            && Quorum::at(membership::local_client(&self.service.tls)).is_ok();
+        if may_end_quorum || self.new_revocations() == 0 && !self.options.no_wait {
             removed?;
         }
         self.write_files()?;

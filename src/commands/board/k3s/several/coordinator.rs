@@ -83,7 +83,7 @@ pub fn run(
     coordinator.offer_key()?;
     coordinator.claim()?;
     if let Some((plan, workspace)) = &mut folders {
-        workspace.save(plan.directory.clone(), &plan.renewed)?;
+        workspace.save(plan.directory.clone(), &plan.renewed, &[])?;
     }
     coordinator.reach(goal, &arguments)
 }

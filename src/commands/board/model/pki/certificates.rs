@@ -85,6 +85,11 @@ impl Authority {
         let mut member = params(&board.name, &hosts)?;
         member.extended_key_usages = vec![ServerAuth, ClientAuth];
         self.certify(member, &dir.join(MEMBER_CERT), &dir.join(MEMBER_KEY), issuance)?;
+        self.issue_root_client(dir, issuance)
+    }
+
+    /// Writes the key and the certificate of a board's own clients into `dir`.
+    pub fn issue_root_client(&self, dir: &Path, issuance: &Issuance<'_>) -> Result<()> {
         self.certify(
             client_params(CLIENT_NAME)?,
             &dir.join(CLIENT_CERT),
@@ -256,18 +261,22 @@ pub fn tls(dir: &Path, cert_file: &str, key_file: &str) -> Tls {
 
 /// Checks that the certificates in a board's folder load, match their keys and have not expired.
 pub fn check(dir: &Path) -> Result<()> {
-    for (cert_file, key_file) in [(MEMBER_CERT, MEMBER_KEY), (CLIENT_CERT, CLIENT_KEY)] {
-        client_config(&tls(dir, cert_file, key_file))
-            .map_err(|why| failure(why).remedy("Copy the folder again"))?;
-        let path = dir.join(cert_file);
-        let der = first_block(&folder::read(&path)?);
-        let expiry = X509Certificate::from_der(&der)
-            .map_or(0, |(_, parsed)| parsed.validity().not_after.timestamp());
-        if u64::try_from(expiry).unwrap_or(0) <= unix_time().as_secs() {
-            let path = path.display();
-            return Err(failure(format!("{path} has expired"))
-                .hint("check this board's clock, or run `bramble cluster renew`"));
-        }
+    check_pair(dir, MEMBER_CERT, MEMBER_KEY)?;
+    check_pair(dir, CLIENT_CERT, CLIENT_KEY)
+}
+
+/// Like [`check`], for one certificate and its key.
+pub fn check_pair(dir: &Path, cert_file: &str, key_file: &str) -> Result<()> {
+    client_config(&tls(dir, cert_file, key_file))
+        .map_err(|why| failure(why).remedy("Copy the folder again"))?;
+    let path = dir.join(cert_file);
+    let der = first_block(&folder::read(&path)?);
+    let expiry = X509Certificate::from_der(&der)
+        .map_or(0, |(_, parsed)| parsed.validity().not_after.timestamp());
+    if u64::try_from(expiry).unwrap_or(0) <= unix_time().as_secs() {
+        let path = path.display();
+        return Err(failure(format!("{path} has expired"))
+            .hint("check this board's clock, or run `bramble cluster renew`"));
     }
     Ok(())
 }

@@ -52,6 +52,8 @@ pub struct Rollout {
     pub installs: Vec<Install>,
     /// The removed boards, whose service is disabled last.
     pub disabled: Vec<Board>,
+    /// Those of them whose folder gets a new client key. Only a Kubernetes server installs it.
+    pub servers: Vec<Board>,
     /// The boards that get no folder, because their new cards need `replace`.
     pub to_replace: Vec<String>,
     /// Sentences for the operator.
@@ -144,11 +146,11 @@ impl Command {
                 boards.extend(named);
             }
             Command::Replace { successor, .. } => boards.extend(successor),
-            Command::NewCa(_)
-            | Command::Sync(_)
-            | Command::Renew
-            | Command::Remove(_)
-            | Command::Revoke { .. } => {}
+            // An earlier run may have taken them out of the roster.
+            Command::Remove(names) => boards.extend(directory.folders.iter().filter(|board| {
+                names.contains(&board.name) && directory.record.roster.get(&board.name).is_none()
+            })),
+            Command::NewCa(_) | Command::Sync(_) | Command::Renew | Command::Revoke { .. } => {}
         }
         boards
     }

@@ -1,4 +1,4 @@
-//! Ends the access of a card or a client: for `cluster revoke`, and for a dead card.
+//! Ends the access of a card or a client: for `cluster revoke`, and for a card that leaves.
 
 use std::collections::BTreeSet;
 
@@ -52,8 +52,14 @@ impl Planner<'_> {
             .values()
             .filter_map(Machine::card)
             .filter(|card| card.is_running && is_cut_off(card));
-        let removed: Vec<String> =
-            directory.vacant.iter().filter(|name| is_removed(name)).cloned().collect();
+        let is_given_up =
+            |name: &&String| directory.vacant.contains(*name) || self.roster().get(name).is_none();
+        let removed: Vec<String> = installs
+            .iter()
+            .flat_map(|install| &install.remove)
+            .filter(is_given_up)
+            .cloned()
+            .collect();
         let lost: BTreeSet<&str> =
             cards.map(|card| &card.name).chain(&removed).map(String::as_str).collect();
         if had_quorum
@@ -71,7 +77,7 @@ impl Planner<'_> {
     }
 
     /// Revokes the keys of a card that `replace` or `remove` gives up, unless an earlier run has.
-    pub(super) fn revoke_dead_card(&mut self, name: &str) -> Result<()> {
+    pub(super) fn revoke_departing_card(&mut self, name: &str) -> Result<()> {
         let directory = &self.rollout.directory;
         let valid = directory.record.revoked.count_missing(&directory.record.issued.owned_by(name));
         if valid == 0 && directory.knows_keys_of(name) {

@@ -1,6 +1,7 @@
 //! The commands that change the roster: `add`, `replace`, `move` and `remove`.
 
 use super::{OnFailure, Planner};
+use crate::board::cluster::coordinator::facts::Machine;
 use crate::board::model::pki::roster::{Board, Roster};
 use crate::terminal::{Result, failure, misuse};
 
@@ -37,7 +38,7 @@ impl Planner<'_> {
             .and_then(|machine| machine.card())
             .is_some_and(|card| card.name == dead && board.name == dead);
         match (self.is_running(dead), is_in_place) {
-            (false, _) => self.revoke_dead_card(dead)?,
+            (false, _) => self.revoke_departing_card(dead)?,
             // An earlier run has given this card its keys.
             (true, true) => self.note(format!("{dead} is running, so its card keeps its keys.")),
             (true, false) => {
@@ -82,8 +83,8 @@ impl Planner<'_> {
     }
 
     /// Takes boards out of the roster, and their members out of the cluster. A board that has left
-    /// the roster can be named again. A dead board's keys are revoked. Any other board keeps them,
-    /// because its k3s server goes on with the other members.
+    /// the roster can be named again. Their keys are revoked, and a Kubernetes server that goes on
+    /// with the other members gets a new client key.
     pub(super) fn remove(&mut self, names: &[String]) -> Result<()> {
         let directory = &self.rollout.directory;
         if let Some(unknown) = names.iter().find(|name| {
@@ -137,8 +138,13 @@ impl Planner<'_> {
             ""
         };
         self.note(format!("Plan: remove {} from the cluster.{two}", names.join(" and ")));
-        for name in &dead {
-            self.revoke_dead_card(name)?;
+        for name in names {
+            // A member that was added by hand has no keys of this CA.
+            if self.rollout.directory.knows_keys_of(name)
+                || removed.iter().any(|board| board.name == *name)
+            {
+                self.revoke_departing_card(name)?;
+            }
         }
         self.install_others(&[], &leaving, OnFailure::Stop);
         for board in removed.into_iter().filter(|board| !dead.contains(&board.name)) {
@@ -206,12 +212,24 @@ impl Planner<'_> {
         if self.rollout.directory.vacant.contains(name) {
             return;
         }
-        self.note(format!(
-            "{name} keeps its store and its keys. Before its card leaves your hands, run `bramble cluster revoke {name} --ssh`."
-        ));
-        if self.roster().boards.iter().all(|other| !other.addresses.contains(&board.addresses[0])) {
-            self.rollout.disabled.push(board);
+        if self.roster().boards.iter().any(|other| other.addresses.contains(&board.addresses[0])) {
+            return;
         }
+        if self.survey.is_empty() || self.has_accepted_card(&board) {
+            self.rollout.servers.push(board.clone());
+        }
+        self.rollout.disabled.push(board);
+    }
+
+    /// Whether the card of `board` is at its address, and has a key that no member refuses yet. The
+    /// directory cannot tell, because an interrupted run has already revoked that key there.
+    fn has_accepted_card(&self, board: &Board) -> bool {
+        let is_accepted = |key| self.cards.iter().all(|card| !card.record.revoked.contains(key));
+        self.machine(board).and_then(Machine::card).is_some_and(|card| {
+            self.rollout.directory.owns(card)
+                && card.name == board.name
+                && card.keys.iter().any(is_accepted)
+        })
     }
 }
 
