@@ -1,9 +1,8 @@
 //! Computes the HashKV of a file, as `etcdutl hashkv` does.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::{Backup, Identities, Progress, import_member, scratch_dir, unpack};
+use super::{Backup, Identities, Progress, import_member, is_checkpoint_file, scratch_dir};
 use crate::data_dir::DataDir;
 use crate::error::{Error, Fault};
 use crate::mvcc::HashKv;
@@ -52,6 +51,5 @@ pub fn hash_kv(
 fn member_with_wal(file: &Path) -> Option<PathBuf> {
     let member =
         member_of_checkpoint(file).filter(|member| DataDir::of_member(member).wal.is_dir())?;
-    let head = unpack::read_head(&mut File::open(file).ok()?).ok()?;
-    unpack::is_checkpoint(&head).then_some(member)
+    is_checkpoint_file(file).then_some(member)
 }

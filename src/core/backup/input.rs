@@ -13,8 +13,17 @@ pub use super::unpack::{HashCheck, ReadOptions};
 use super::{Progress, checksum, export, schema};
 use crate::bbolt::Database;
 use crate::error::{Fault, FaultKind};
+use crate::escape::shell_word;
 use crate::server::StateView;
-use crate::server::offline::{StoppedMember, check_stopped, member_of_checkpoint, read_checkpoint};
+use crate::server::offline::{
+    Completeness, StoppedMember, check_stopped, member_of_checkpoint, read_checkpoint,
+};
+
+const INCOMPLETE: &str = "it is the checkpoint of a member that was running or had not shut down cleanly, so it lacks up to the \
+                          last hour of writes";
+const UNRECORDED: &str = "this is a member's checkpoint without its WAL. Unless the member had been stopped cleanly, it lacks up \
+                          to the last hour of writes";
+const PREFER_MEMBER: &str = "If you have the whole `member` directory, name that instead";
 
 /// An open snapshot. It holds only a descriptor, so its source may be renamed.
 pub struct Backup {
@@ -130,12 +139,24 @@ impl Backup {
                  directory if you have it; otherwise run `bramble snapshot restore` with --skip-hash-check",
             )));
         }
-        let view = read_checkpoint(path).map_err(|fault| Fault::new(fault.cause()))?;
+        let (view, completeness) =
+            read_checkpoint(path).map_err(|fault| Fault::new(fault.cause()))?;
+        let warning = match completeness {
+            Completeness::Complete => None,
+            Completeness::Incomplete if options.check == HashCheck::Skip => {
+                let file = shell_word(path);
+                return Err(OpenError::Unusable(Fault::new(format!(
+                    "{INCOMPLETE}. {PREFER_MEMBER}. If the file is all that you have, run `sudo bramble restore {file}`, which \
+                     shows its age and asks. Without the package, see \"Copies of the data directory\" in the manual"
+                ))));
+            }
+            Completeness::Incomplete => Some(INCOMPLETE),
+            Completeness::Unrecorded => Some(UNRECORDED),
+        };
+        let warnings = Vec::from_iter(warning.map(|cause| format!("{cause}. {PREFER_MEMBER}")));
         let backup =
             Backup::of_view(view, options.scratch, progress).map_err(OpenError::Unavailable)?;
-        let warning = "this is a member's checkpoint without its WAL. Unless the member had been stopped cleanly, it lacks up to \
-                       the last hour of writes. If you have the whole `member` directory, name that instead";
-        Ok(Backup { warnings: vec![warning.to_owned()], ..backup })
+        Ok(Backup { warnings, ..backup })
     }
 
     fn check(
@@ -161,6 +182,11 @@ impl Backup {
         let attachments = attachments.unwrap_or_default();
         Ok(Backup { database, attachments, warnings, is_partial: false })
     }
+}
+
+/// Whether `path` is a regular file that holds a member's checkpoint.
+pub fn is_checkpoint_file(path: &Path) -> bool {
+    path.is_file() && open_with_head(path).is_ok_and(|(_, head)| unpack::is_checkpoint(&head))
 }
 
 /// The contents of a file that a migration reads.

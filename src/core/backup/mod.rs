@@ -89,7 +89,7 @@ pub(crate) use gzip::verify_gzip;
 pub use hash::hash_kv;
 pub(crate) use import::{Imported, import, import_member, read_leases};
 pub use includes::read as read_includes;
-pub use input::{Backup, HashCheck, OpenError, ReadOptions};
+pub use input::{Backup, HashCheck, OpenError, ReadOptions, is_checkpoint_file};
 pub(crate) use input::{BackupOrSqlite, open_unpacked};
 pub(crate) use keyspace::check_rows;
 pub use keyspace::{Contents, Keyspace, Location};

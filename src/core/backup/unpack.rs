@@ -41,7 +41,7 @@ pub enum HashCheck {
     Required,
     /// The trailer is verified if the file has one.
     IfPresent,
-    /// The trailer is ignored.
+    /// The trailer is ignored. This is for a restore, so a running member's checkpoint is refused.
     Skip,
 }
 

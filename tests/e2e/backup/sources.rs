@@ -153,9 +153,8 @@ fn etcds_member_directory_is_migrated_under_any_name() {
 }
 
 #[test]
-fn copy_of_the_checkpoint_is_restored_with_a_warning() {
+fn copy_of_the_checkpoint_is_restored_only_after_a_clean_shutdown() {
     let mut server = populated(under_test());
-    let expected = dump(&server.client());
     let copy = |server: &Server| fs::read(server.data_dir().join("member/snap/db")).unwrap();
     let mut target = Server::builder().prepare();
     let restore = |bytes: &[u8]| {
@@ -173,7 +172,21 @@ fn copy_of_the_checkpoint_is_restored_with_a_warning() {
     young.client().call(&put("only", "in the WAL"));
     restore(&copy(&young)).failure(1, "has never had a key");
 
-    restore(&db).failure(0, "up to the last hour of writes");
+    // The start alone outdates the checkpoint, and a crash leaves it so.
+    server.restart();
+    server.client().call(&put("later", "in the WAL"));
+    restore(&copy(&server)).failure(1, "sudo bramble restore");
+    server.kill();
+    restore(&copy(&server)).failure(1, "up to the last hour of writes");
+
+    // A shutdown is also recorded if an earlier checkpoint has every write.
+    server.restart();
+    let expected = dump(&server.client());
+    server.client().call(&bramble::pb::etcdserverpb::DefragmentRequest {});
+    restore(&copy(&server)).failure(1, "sudo bramble restore");
+    server.terminate();
+    let restored = restore(&copy(&server));
+    assert!(restored.code == Some(0) && !restored.stderr.contains("hour"), "{restored:?}");
     target.restart();
     assert_eq!(dump(&target.client()), expected);
 }

@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_core::backup::{
     Backup, BackupFile, Choice, Contents, Destination, HashCheck, Identities, OpenError, Opened,
-    Progress, ReadOptions, Replayed, Source, Timeline, access_path, salvage_with_backup,
+    Progress, ReadOptions, Replayed, Source, Timeline, access_path, is_checkpoint_file,
+    salvage_with_backup,
 };
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
@@ -63,10 +64,23 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Checks the file `name`.
+    /// Checks the file `name`, which may be a copy of a member's checkpoint.
     pub fn open(&self, destination: &Destination, name: &str) -> Result<Checked> {
+        let is_checkpoint =
+            destination.local_path(name).is_some_and(|path| is_checkpoint_file(&path));
+        let mut options = self.options();
+        if is_checkpoint {
+            // It has a checksum in each row instead.
+            options.check = HashCheck::IfPresent;
+        }
         let checked = with_progress(|progress| {
-            Ok(Checked::new(destination.open_backup(name, self.options(), progress)?, progress)?)
+            let mut checked =
+                Checked::new(destination.open_backup(name, options, progress)?, progress)?;
+            if is_checkpoint {
+                // The file's own date may be that of the copy.
+                checked.time = checked.lease_renewal.and_then(|time| UNIX_EPOCH.checked_add(time));
+            }
+            Ok(checked)
         });
         checked.map_err(|error| {
             let verb = if matches!(error, OpenError::Unusable(_)) { "restore" } else { "read" };

@@ -101,7 +101,7 @@ pub const RESTORE: &[Flag] = &[
     ),
     switch(
         "skip-hash-check",
-        "accept a missing or wrong SHA-256, as in a db file copied from a data directory",
+        "accept a missing or wrong SHA-256, as in a db file copied from a stopped member",
     ),
     IDENTITY,
     AT,

@@ -17,7 +17,7 @@ use crate::mvcc::Stats;
 use crate::raft::Index;
 use crate::server::kubernetes::{Bootstrap, stored_bootstrap};
 use crate::server::state::StateView;
-use crate::server::storage::checkpoint::Stored;
+use crate::server::storage::checkpoint::{Completeness, Stored};
 use crate::server::storage::{has_had_wal, has_wal, wal_dir};
 use crate::wal::{self, Identity};
 
@@ -60,15 +60,18 @@ impl Verified {
 
 /// Checks a checkpoint file that no server is writing, and returns its state without that of any
 /// WAL.
-pub(crate) fn read_checkpoint(path: &Path) -> Result<StateView, Fault> {
+pub(crate) fn read_checkpoint(path: &Path) -> Result<(StateView, Completeness), Fault> {
     let no_keys = || {
         Fault::new(
             "the checkpoint has never had a key: any writes were still in the member's WAL. Name its `member` directory",
         )
     };
     let backend = Arc::new(Backend::open_read_only(path)?.ok_or_else(no_keys)?);
-    let replay = LoadedCheckpoint::load(backend, &mut |_, _| {})?.replay;
-    if replay.state.store.current() <= 1 { Err(no_keys()) } else { Ok(replay.view()) }
+    let replay = LoadedCheckpoint::load(backend.clone(), &mut |_, _| {})?.replay;
+    if replay.state.store.current() <= 1 {
+        return Err(no_keys());
+    }
+    Ok((replay.view(), Completeness::read(&backend)?))
 }
 
 impl StoppedMember {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use crate::lease;
 
+pub(crate) use super::storage::checkpoint::Completeness;
 pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
 pub use condition::Condition;
 pub use defrag::defragment;

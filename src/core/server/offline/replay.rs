@@ -77,6 +77,7 @@ impl Replay {
             leases: state.lessor().take_changed().into_iter().collect(),
             tables: Some(state.tables()),
             has_auth: state.auth.epoch().is_used(),
+            is_final: false,
         };
         backend.write(|writer| batch.write(writer)).map_err(WriteError::into_fault)?;
         state.store.on_checkpoint_durable(&batch.rows);

@@ -248,19 +248,26 @@ impl Checkpoints {
         }
     }
 
-    /// The batch to write during a clean shutdown, if there is anything new.
+    /// The batch to write during a clean shutdown. It records that shutdown, unless it lacks an applied
+    /// entry, or the member has yet to apply its WAL up to the entry `recovered`.
     pub fn final_batch(
         &mut self,
         applied: LogId,
+        recovered: LogId,
         core: &Core,
         applier: &mut Applier,
     ) -> Option<Box<CheckpointBatch>> {
-        match self.unsynced.take() {
-            None if !self.running && applied.index > self.written.index => {
-                Some(self.take_batch(applied, core, applier))
+        // A new leader may have truncated the recovered entries.
+        let has_replayed = applied.index >= recovered.index.min(core.last().index);
+        let is_complete = has_replayed && applied.index > Index(0);
+        let mut batch = match self.unsynced.take() {
+            None if !self.running && (is_complete || applied.index > self.written.index) => {
+                self.take_batch(applied, core, applier)
             }
-            waiting => waiting,
-        }
+            waiting => waiting?,
+        };
+        batch.is_final = is_complete && batch.position.applied == applied;
+        Some(batch)
     }
 
     /// Whether the WAL is durable up to the end of `batch`, so that the batch may be written.
@@ -439,6 +446,7 @@ impl Checkpoints {
             leases,
             tables: applier.take_tables_changed().then(|| state.tables()),
             has_auth: state.auth.epoch().is_used(),
+            is_final: false,
         })
     }
 

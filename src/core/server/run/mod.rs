@@ -332,7 +332,12 @@ impl EventLoop {
         self.proposals.stop();
         self.forwarding.stop();
         let mut last = if clean {
-            self.checkpoints.final_batch(self.applied, &self.core, &mut self.applier)
+            self.checkpoints.final_batch(
+                self.applied,
+                self.recovered,
+                &self.core,
+                &mut self.applier,
+            )
         } else {
             None
         };

@@ -11,7 +11,7 @@ use super::guard::Guard;
 use super::recovery::{RecoveredWal, wal_layout};
 use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
-use crate::backend;
+use crate::backend::{self, Backend, WriteError};
 use crate::config::{Backups, Config};
 use crate::data_dir::Marker;
 use crate::error::Fault;
@@ -31,6 +31,7 @@ use crate::server::state::ReplicatedState;
 use crate::server::status::{Lifecycle, RaftStatus};
 use crate::server::storage::Storage;
 use crate::server::storage::anchor::Anchor;
+use crate::server::storage::checkpoint::{Completeness, write_running};
 use crate::server::storage::relaxed::RelaxedPolicy;
 use crate::server::verdict;
 use crate::wal;
@@ -126,6 +127,9 @@ pub(crate) fn open(
     if cluster.hooks.status.is_some() && !start.peer_urls().is_empty() && !config.unsafe_no_fsync {
         dirs.check_is_writable(&locks[0])?;
     }
+    if stored.identity.is_some() {
+        record_start(&loaded.store.backend())?;
+    }
     log::info!("starting member {own} of cluster {:x}", log.identity.cluster_id);
 
     let conf = stored.tables.membership.conf_state();
@@ -182,6 +186,23 @@ pub(crate) fn open(
         stopping,
         guard,
     })
+}
+
+/// Marks the checkpoint as incomplete before the first write, so that a copy of it cannot pass for
+/// that of a stopped member. A full disk must not prevent a start, and leaves this to the next
+/// checkpoint.
+fn record_start(backend: &Backend) -> Result<(), Fault> {
+    if Completeness::read(backend)? == Completeness::Incomplete {
+        return Ok(());
+    }
+    match backend.write(write_running) {
+        Ok(()) => {}
+        Err(WriteError::Full(error)) => {
+            log::warn!(error:% = error; "cannot record the start in the checkpoint: out of space")
+        }
+        Err(WriteError::Fault(fault)) => return Err(fault),
+    }
+    Ok(())
 }
 
 /// Also records `power_cut` in the repair log, which the event loop saves when it starts.

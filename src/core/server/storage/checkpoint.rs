@@ -28,6 +28,9 @@ const META_KEPT: &[u8] = b"kept";
 /// The number of the WAL that continues this checkpoint; see [`wal_dir`](super::wal_dir). If
 /// absent, 0.
 const META_LOG: &[u8] = b"log";
+/// The applied index at a clean shutdown, and 0 while the member runs. Releases before 0.11.0 neither
+/// write nor clear it, so it proves a clean shutdown only while it equals the applied index.
+const META_STOPPED_AT: &[u8] = b"stopped_at";
 
 /// The leases changed since the last checkpoint. `None` deletes a lease.
 pub(crate) type LeaseChanges = BTreeMap<LeaseId, Option<LeaseRecord>>;
@@ -43,6 +46,34 @@ pub(crate) struct Position {
     pub kept: LogId,
 }
 
+/// What a checkpoint tells about the writes that only its member's WAL has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Completeness {
+    /// A clean shutdown has written it, so there are none.
+    Complete,
+    /// The member has run since, so there may be some.
+    Incomplete,
+    /// An earlier release or an offline command has written it.
+    Unrecorded,
+}
+
+impl Completeness {
+    pub fn read(backend: &Backend) -> Result<Completeness, Fault> {
+        let mut reader = backend.reader()?;
+        let applied = number(&mut reader, META_APPLIED_INDEX)?;
+        Ok(match number(&mut reader, META_STOPPED_AT)? {
+            Some(0) => Completeness::Incomplete,
+            Some(index) if Some(index) == applied => Completeness::Complete,
+            Some(_) | None => Completeness::Unrecorded,
+        })
+    }
+}
+
+/// Makes the checkpoint [`Completeness::Incomplete`].
+pub(crate) fn write_running(writer: &mut Writer<'_>) -> Result<(), WriteError> {
+    writer.put(Table::Meta, META_STOPPED_AT, &0_u64.to_be_bytes())
+}
+
 /// The changes that one incremental checkpoint writes.
 pub(crate) struct CheckpointBatch {
     pub position: Position,
@@ -54,6 +85,8 @@ pub(crate) struct CheckpointBatch {
     pub tables: Option<Tables>,
     /// Whether the checkpoint has auth state, changed or not.
     pub has_auth: bool,
+    /// Whether a clean shutdown writes it, with everything that the member has applied.
+    pub is_final: bool,
 }
 
 /// The contents of a checkpoint, other than its rows.
@@ -72,7 +105,7 @@ impl CheckpointBatch {
     /// produce empty batches.
     pub fn has_changes(&self) -> bool {
         let has_changed = !self.leases.is_empty() || self.tables.is_some();
-        self.has_moved || has_changed || !self.rows.is_empty()
+        self.is_final || self.has_moved || has_changed || !self.rows.is_empty()
     }
 
     pub fn write(&self, writer: &mut Writer<'_>) -> Result<(), WriteError> {
@@ -80,6 +113,15 @@ impl CheckpointBatch {
             writer.delete(Table::Meta, META_KEPT)?;
         }
         self.position.write(&mut |table, key, value| writer.put(table, key, value))?;
+        if self.is_final {
+            writer.put(
+                Table::Meta,
+                META_STOPPED_AT,
+                &self.position.applied.index.0.to_be_bytes(),
+            )?;
+        } else {
+            write_running(writer)?;
+        }
         if self.has_auth {
             write_auth_format(&mut |table, key, value| writer.put(table, key, value))?;
         }

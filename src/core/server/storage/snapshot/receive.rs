@@ -27,7 +27,7 @@ use crate::metrics;
 use crate::raft::{ConfState, LogId};
 use crate::server::state::LoadedState;
 use crate::server::state::tables::{META_AUTH, write_auth_format};
-use crate::server::storage::checkpoint::{Position, Stored};
+use crate::server::storage::checkpoint::{Position, Stored, write_running};
 use crate::server::storage::damaged::DamagedFiles;
 use crate::server::storage::{ReceivePermit, Storage, next_wal_number, wal_dir};
 use crate::wal::Wal;
@@ -212,6 +212,7 @@ impl SnapshotReceiver {
         let old_log = storage.wal_number();
         let position = Position { identity: storage.identity, applied, log, kept: applied };
         let write_position = |writer: &mut backend::Writer<'_>| {
+            write_running(writer)?;
             let put = &mut |table, key: &[u8], value: &[u8]| writer.put(table, key, value);
             position.write(put)?;
             if self.has_auth { write_auth_format(put) } else { Ok(()) }
