@@ -56,6 +56,7 @@ put 755 "$binary" "$folder/bramble"
 for text in README.md CHANGELOG.md LICENSE systemd/bramble* package/bramble.default package/completion.bash; do
     put 644 "$text" "$folder/$(basename "$text")"
 done
+put 644 systemd/k3s.service.d/bramble-copy.conf "$folder/bramble-copy.conf"
 put 644 "$work/notices" "$folder/THIRD-PARTY"
 guides "$folder"
 fill package/bramble.1 "$folder/bramble.1"
@@ -67,7 +68,7 @@ echo "$dist/$folder.tar.gz"
 package/image.sh "$binary" "$platform" "$dist/bramble-$version-$name-image.tar"
 
 put 755 "$binary" deb/usr/bin/bramble
-for unit in systemd/bramble*; do
+for unit in systemd/bramble* systemd/k3s.service.d/*; do
     put 644 "$unit" "deb/lib/systemd/system/${unit#*/}"
 done
 put 644 package/bramble.default deb/etc/default/bramble

@@ -61,7 +61,7 @@ impl Assessment {
             }
             report.findings.extend(Remaining::Volumes.finding());
             report.findings.extend(withheld_settings(facts, &service));
-            if facts.runs_on_store() {
+            if State::of(facts) == State::Switched {
                 report.findings.extend(k3s_copy::finding());
             }
             if let Ok(volumes) = Volumes::of(k3s, &service) {
@@ -195,6 +195,11 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
             message,
             &format!("sudo bramble disk {}", shell_word(&point)),
         ));
+    }
+    if let Some(dir) = k3s_copy::only_saved_state(service) {
+        let message = "The store is empty, but k3s's server/db has a backup of a cluster. If this is a new card, restore it.";
+        let command = format!("{RESTORE} {}", shell_word(&dir));
+        return Some(state::finding(K3sReport::ADVICE, message, &command));
     }
     let (dir, backup) = disks::newest_backup(|_| true).ok()??;
     let message = format!(

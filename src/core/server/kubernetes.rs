@@ -26,7 +26,8 @@ const MAX_REVISION_DIGITS: usize = 19;
 /// under 1 kB.
 const MAX_LEASE_BYTES: usize = 4 << 10;
 const API_SERVERS: &[u8] = b"/registry/masterleases/";
-const NODES: &[u8] = b"/registry/minions/";
+/// The prefix of the Nodes.
+pub const NODES: &[u8] = b"/registry/minions/";
 const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
 /// The directory in which k3s keeps its CAs, encrypted with its token.
 pub const BOOTSTRAP: &str = "/bootstrap/";
@@ -42,7 +43,7 @@ const PAGE_BYTES: usize = 128 << 10;
 pub const REVISION_LIMIT_32_BIT: i64 = 1 << 31;
 
 /// Whether an idle Kubernetes keeps writing `key`, and loses nothing with its last writes.
-fn is_ephemeral(key: &[u8]) -> bool {
+pub fn is_ephemeral(key: &[u8]) -> bool {
     let prefixes = [LEASES, API_SERVERS, b"/registry/peerserverleases/", b"/registry/events/"];
     key == COMPACTION_KEY || prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
@@ -95,6 +96,11 @@ fn is_status_report(store: &Store, key: Bytes, revision: i64, value: &[u8]) -> R
         true
     })?;
     Ok(is_same)
+}
+
+/// The stored Node `value` without the status that its kubelet reports. `None` if it is unreadable.
+pub fn node_without_status(value: &[u8]) -> Option<Vec<u8>> {
+    decode_object::<NodeWithoutStatus>(value).map(|node| node.encode_to_vec())
 }
 
 /// Whether an API server has renewed its lease in the last 15 seconds.

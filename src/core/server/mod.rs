@@ -101,6 +101,7 @@ pub(crate) use health::{
 };
 pub(crate) use kubernetes::lease_renewal;
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, decode_object};
+pub use kubernetes::{NODES, is_ephemeral, node_without_status};
 pub use peer::NoResponse;
 #[cfg(test)]
 pub(crate) use repair_log::{OffBoardBackups, PowerCut};

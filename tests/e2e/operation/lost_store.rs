@@ -1,7 +1,7 @@
 //! A switched board that loses its store: the service waits, and k3s's `server/db` has a backup.
 
 use super::site::Site;
-use super::start::Start;
+use super::start::{Start, wipe_card};
 use super::table::SWITCH;
 
 const DB: &str = "/var/lib/rancher/k3s/server/db";
@@ -85,6 +85,87 @@ fn system_copy_of_k3s_database_directory_restores_the_cluster() {
     ));
     site.ok("bramble restore copy --yes; systemctl start k3s");
     site.assert_serves_all();
+}
+
+/// Whether the backup in `server/db` has `key`.
+fn is_copied(site: &Site, key: &str) -> bool {
+    site.ok(&format!("bramble snapshot export --format=kine-sql {DB} >rows.sql; rm -f rows.db; sqlite3 rows.db <rows.sql"));
+    site.ok(&format!("sqlite3 rows.db \"select name from kine where name = '{key}'\""))
+        .contains(key)
+}
+
+/// Runs the `ExecStopPost=` of the package's drop-in, while k3s has a job of this type.
+fn end_k3s_process(site: &Site, job: &str) {
+    let drop_in = include_str!("../../../systemd/k3s.service.d/bramble-copy.conf");
+    let command = drop_in.lines().find_map(|line| line.strip_prefix("ExecStopPost=-/usr/bin/"));
+    site.ok(&format!(
+        "echo 7 k3s.service {job} running >/run/service/jobs; echo stop-post >/run/service/k3s; SERVICE_RESULT=success {}",
+        command.unwrap()
+    ));
+}
+
+#[test]
+fn system_k3s_database_directory_is_current_once_k3s_has_stopped() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok("bramble put /registry/secrets/first 1");
+    end_k3s_process(&site, "start");
+    assert!(!is_copied(&site, "/registry/secrets/first"), "a failed start causes no write");
+    end_k3s_process(&site, "stop");
+    assert!(is_copied(&site, "/registry/secrets/first"));
+
+    site.ok("bramble put /registry/secrets/second 1; systemctl stop bramble");
+    end_k3s_process(&site, "stop");
+    assert!(is_copied(&site, "/registry/secrets/second"));
+}
+
+#[test]
+fn system_k3s_database_directory_follows_only_changed_objects_within_an_hour() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let run_timer_after = |minutes: u32| {
+        site.ok(&format!(
+            "touch -d \"{minutes} minutes ago\" {DB}/bramble-backup.db.gz; bramble backup --refresh-files"
+        ))
+    };
+    site.ok("bramble backup --refresh-files; bramble backup --refresh-files");
+    site.ok("bramble put /registry/leases/renewed 1; bramble put /registry/events/seen 1");
+    run_timer_after(600);
+    assert!(!is_copied(&site, "/registry/leases/renewed"), "an idle cluster causes no write");
+
+    site.ok("bramble put /registry/secrets/new 1");
+    run_timer_after(10);
+    assert!(!is_copied(&site, "/registry/secrets/new"));
+    run_timer_after(55);
+    assert!(is_copied(&site, "/registry/secrets/new"));
+    site.ok("bramble del /registry/secrets/new");
+    run_timer_after(55);
+    assert!(!is_copied(&site, "/registry/secrets/new"));
+}
+
+#[test]
+fn system_new_card_finds_the_backup_in_the_unpacked_k3s_directories() {
+    let Some(mut site) = Start::Switched.boot() else { return };
+    site.write();
+    site.ok("bramble backup; tar -C / -cf k3s.tar etc/rancher var/lib/rancher");
+    wipe_card(&site, 1);
+    site.ok("tar -C / -xf k3s.tar");
+    site.prints("bramble status || true", &[&format!("sudo bramble restore {DB}")]);
+    site.prints("bramble restore --yes", &["bramble-backup.db.gz"]);
+    site.ok("./k3s install");
+    site.assert_serves_all();
+}
+
+#[test]
+fn system_restore_takes_the_running_members_checkpoint_that_snapshot_restore_refuses() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(
+        "systemctl restart bramble; bramble put late 1; cp /var/lib/bramble/member/snap/db copy.db",
+    );
+    let refusal = site.run("bramble snapshot restore copy.db --skip-hash-check --data-dir new");
+    refusal.failure(1, "`sudo bramble restore ./copy.db`");
+    site.refuses("bramble restore copy.db", 1, "--yes");
+    site.prints("bramble restore copy.db --yes", &["taken ", "last hour of writes"]);
+    site.assert_serves_all();
+    assert_eq!(site.ok("bramble get late"), "");
 }
 
 #[test]

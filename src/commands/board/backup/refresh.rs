@@ -25,6 +25,8 @@ use crate::board::operation::pending;
 use crate::board::report::{self, Assessment};
 use crate::terminal::Result;
 
+/// systemd sets this variable only for the commands that follow the end of a service.
+const STOP_VARIABLE: &str = "SERVICE_RESULT";
 /// How long the files must stay unchanged. An installation writes many, and a backup for each would
 /// push the older ones out.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
@@ -39,10 +41,16 @@ const MAX_REPEATS: usize = 3;
 /// Updates the snapshot in k3s's `server/db`, the carried files and the reports for the status, and
 /// asks for a backup if one is due. It does not take the commands' lock, because it runs whenever
 /// another command starts the service.
+///
+/// As `ExecStopPost=` of `k3s.service`, it updates only the snapshot, because k3s's stop waits for it.
 pub fn follow_change() -> Result<()> {
     let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
     let dirs = DataDir::at(Path::new(&data_dir));
     if !dirs.member.exists() {
+        return Ok(());
+    }
+    if std::env::var_os(STOP_VARIABLE).is_some() {
+        k3s_copy::refresh_after_exit(&Service::inspect()?);
         return Ok(());
     }
     pending::publish();

@@ -33,10 +33,12 @@ mod text;
 use std::fs;
 
 use bramble_core::backup::{
-    At, BackupFile, Destination, Identities, Ledger, Source, Staging, Timeline, scratch_dir,
+    At, BackupFile, Contents, Destination, Identities, Ledger, Source, Staging, Timeline,
+    scratch_dir,
 };
 
 use super::machine::store::Store;
+use super::model::backups::k3s_copy;
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
 use super::model::service::Service;
@@ -104,11 +106,11 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let service = &opened;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
-    let source = source::resolve(request.source.as_deref(), service)?;
+    let mut source = source::resolve(request.source.as_deref(), service)?;
     source.check(&request.to_selection()).map_err(misuse)?;
     let journal = LastRestore::read();
     // If the store were read first, a running member's own log could seem newer than it.
-    let timeline = source
+    let mut timeline = source
         .destination()
         .map(|destination| Timeline::list(destination, None, &reader.identities))
         .transpose();
@@ -126,6 +128,15 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     };
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
+        let is_empty =
+            matches!(present, Present::Missing | Present::Intact(Contents { keys: 0, .. }));
+        if is_empty
+            && request.source.is_none()
+            && let Some(dir) = k3s_copy::only_saved_state(service)
+        {
+            source = Source::at(&dir)?;
+            timeline = Ok(None);
+        }
     }
     let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
     let is_unfinished = journal.is_unfinished() || operation.is_resumed;

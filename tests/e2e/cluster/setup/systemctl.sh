@@ -81,6 +81,7 @@ start*" k3s" | restart*" k3s")
 # The tests run the volumes' job themselves.
 "start --no-block bramble-volumes.service") exec touch $state/volumes-started ;;
 "stop k3s") stop_k3s && exit ;;
+list-jobs*) cat $state/jobs 2>/dev/null || true && exit ;;
 "enable --now "*.timer) mkdir -p /etc/systemd/system/timers.target.wants && exec ln -sf timer "/etc/systemd/system/timers.target.wants/$3" ;;
 esac
 

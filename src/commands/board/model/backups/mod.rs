@@ -9,6 +9,7 @@
 //! carried.rs    the copy of the description that backups carry
 //! discard.rs    moves the backups of a discarded store aside
 //! k3s_copy.rs   the snapshot in k3s's `server/db`
+//! objects.rs    tells whether an object has changed since that snapshot
 //! ```
 //!
 //! The service takes every backup itself, so a success also proves its user, its sandbox and its
@@ -20,6 +21,7 @@ pub mod directory;
 mod discard;
 pub mod k3s_copy;
 pub mod new_key;
+mod objects;
 pub mod plan;
 pub mod settings;
 

@@ -14,6 +14,8 @@ pub const SKIP_SUFFIX: &str = ".skip";
 /// The most markers that are recorded, and restored.
 pub const MAX_MARKERS: usize = 256;
 
+/// The package's drop-in of `k3s.service`, which an owner without dpkg has copied.
+const STOP_DROP_IN: &str = "k3s.service.d/bramble-copy.conf";
 /// The manifests and the kubelet's drop-ins that k3s writes at each start.
 const GENERATED: &str = "ccm.yaml coredns.yaml gateway-api-crd.yaml local-storage.yaml metrics-server rolebindings.yaml runtimes.yaml traefik.yaml \
     00-k3s-defaults.conf 10-cli-config.conf 20-cli-config-dir";
@@ -47,7 +49,10 @@ pub fn left_out(server_dir: &Path) -> Vec<PathBuf> {
         paths.extend(entries(dir));
     }
     let is_generated = |path: &Path| {
-        GENERATED.split_whitespace().chain([K3S_DROP_IN, HOLD]).any(|name| path.ends_with(name))
+        GENERATED
+            .split_whitespace()
+            .chain([K3S_DROP_IN, HOLD, STOP_DROP_IN])
+            .any(|name| path.ends_with(name))
     };
     paths.retain(|path| !is_generated(path) && !path.to_string_lossy().ends_with(SKIP_SUFFIX));
     paths

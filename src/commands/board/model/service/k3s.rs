@@ -56,6 +56,13 @@ pub fn stop() -> Result<()> {
     systemctl("stop k3s").map(drop)
 }
 
+/// Whether systemd is stopping k3s for good, as opposed to a restart or a crash.
+pub fn has_stop_job() -> bool {
+    // Each line has a job's id, unit, type and state. If that is unknown, a stop is the safer guess.
+    let Ok(jobs) = systemctl("list-jobs --no-legend k3s.service") else { return true };
+    jobs.split_whitespace().any(|word| word == "stop")
+}
+
 /// Waits until k3s is ready and `condition` holds. Returns whether that has happened within
 /// `timeout`.
 pub fn wait_until(timeout: Duration, condition: &dyn Fn() -> bool) -> bool {
