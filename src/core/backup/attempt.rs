@@ -15,6 +15,10 @@
 //! kubelet evicts pods from a full disk. Each backup writes its compressed size, which
 //! `snapshot list` shows, to the card once.
 //!
+//! The chains that stay only because they are of the last day take no more space than remains free
+//! beyond that reserve, and the oldest of them go first. They thus never fill a disk that images
+//! and volumes need too.
+//!
 //! The next backup's size is estimated from the present store. With a log, four times as much and
 //! 2 MiB are added. If a directory lacks that space, the backup is measured by compressing it
 //! without writing. If it still lacks the space, this store's older chains are deleted: the early
@@ -227,11 +231,7 @@ impl BackupJob {
                 .watchdog
                 .suspended(|| self.link.wait_for_switch(self.transfer.watchdog.timeout));
         }
-        for expired in
-            retention::expired(&survey.chains.own, self.settings.retention, self.settings.periods)
-        {
-            self.remove(expired)?;
-        }
+        self.prune(&survey)?;
         Ok(self
             .report(format!("{} {outcome}", self.transfer.destination.locate(&newest.name)), false))
     }
@@ -333,6 +333,44 @@ impl BackupJob {
         }
     }
 
+    /// Removes the expired chains, except the recent ones for which there is space.
+    fn prune(&mut self, survey: &Survey) -> Result<(), Fault> {
+        let Backups { retention: count, periods, log_interval, .. } = self.settings;
+        let chains = &survey.chains.own;
+        let recent = match log_interval {
+            Some(_) => retention::recent(chains, count),
+            None => Vec::new(),
+        };
+        let (spared, old): (Vec<_>, Vec<_>) = retention::expired(chains, count, periods)
+            .into_iter()
+            .partition(|backup| recent.contains(backup));
+        for backup in old {
+            self.remove(backup)?;
+        }
+        // A bucket does not report its free space.
+        if self.transfer.destination.is_remote() {
+            return Ok(());
+        }
+        let sizes = Vec::from_iter(spared.iter().map(|backup| self.chain_bytes(backup)));
+        let mut spared_bytes: u64 = sizes.iter().sum();
+        for (backup, bytes) in spared.into_iter().zip(sizes) {
+            if survey.reserve.shortfall(spared_bytes) == 0 {
+                break;
+            }
+            log::warn!(path:% = self.transfer.destination.locate(&backup.name); "deleting a backup of the last day, because its disk is short of space");
+            self.remove(backup)?;
+            spared_bytes -= bytes;
+        }
+        Ok(())
+    }
+
+    /// The stored size of `backup` and its log.
+    fn chain_bytes(&self, backup: &BackupFile) -> u64 {
+        let chain = Chain::list(&self.transfer.destination, backup);
+        self.transfer.watchdog.note_progress();
+        backup.bytes + chain.map_or(0, |chain| chain.log_bytes())
+    }
+
     fn remove(&mut self, backup: &BackupFile) -> Result<(), Fault> {
         remove_log(&self.transfer.destination, backup, &|| self.transfer.watchdog.note_progress())?;
         self.transfer.destination.remove(&backup.name)?;
@@ -370,11 +408,8 @@ impl BackupJob {
             survey.chains.own.iter().rposition(|chain| self.is_intact(&chain.full)).unwrap_or(0);
         let older: Vec<BackupFile> =
             retention::by_expendability(&survey.chains.own[..=good]).into_iter().cloned().collect();
-        let log_bytes = |backup| {
-            Chain::list(&self.transfer.destination, backup).map_or(0, |chain| chain.log_bytes())
-        };
         if survey.reserve.shortfall(expected)
-            < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>()
+            < older.iter().map(|backup| self.chain_bytes(backup)).sum::<u64>()
         {
             for old in &older {
                 // The oldest keeps the span, which is worth more than the log's headroom.

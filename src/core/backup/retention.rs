@@ -4,6 +4,9 @@
 //! backups, as after power cuts, never shorten the span. The newest backups stay too, whatever
 //! their cause, because they have the latest work.
 //!
+//! The last day's chains stay while there is space, because an undo cannot know the last value of
+//! an object that was deleted in a removed log.
+//!
 //! The current time plays no part, and only periods that have a backup count. So neither downtime
 //! nor a clock that jumps expires anything: a wrong date costs each rule the one place that its
 //! period takes.
@@ -14,8 +17,12 @@
 //! or by the process's monotonic clock. Any other is *early*. `--backup-retention=N` keeps the last
 //! N scheduled chains, and up to N - 1 early ones after the first of those. Of too many early ones,
 //! that with the fewest pieces goes first, and then that with the nearest neighbours. The moments
-//! in its log are then out of reach. The newest N chains stay in any case, so there are at most
-//! 3N - 2.
+//! in its log are then out of reach. The newest N chains stay in any case.
+//!
+//! With a log, a further early chain is [`recent`] until a day after its successor began, unless it
+//! precedes the N scheduled ones. That day is the sum of the times between consecutive backups. A
+//! step backwards counts as nothing and a step forwards as at most half a day, so neither one jump
+//! of the clock nor downtime ends it.
 //!
 //! The hourly, daily and weekly rules use UTC, and weeks start on Monday. A backup that was taken
 //! before the clock was set counts only towards `--backup-retention`.
@@ -32,6 +39,9 @@ const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 /// Weeks start on Monday, and 1970-01-01 was a Thursday.
 const WEEK_OFFSET: u64 = 3 * DAY;
+
+/// The most time that counts as having passed between two consecutive backups, in seconds.
+const MAX_STEP: u64 = DAY / 2;
 
 /// Returns those of `chains`, which are sorted oldest first, that neither `count` nor a kept period
 /// keeps.
@@ -57,14 +67,35 @@ pub fn expired(chains: &[Chain], count: usize, periods: KeptPeriods) -> Vec<&Bac
     expired
 }
 
+/// The chains within the span of `count` whose logs reach into the last day, newest first.
+pub fn recent(chains: &[Chain], count: usize) -> Vec<&BackupFile> {
+    let mut recent = Vec::new();
+    let mut age = 0;
+    for [chain, successor] in span(chains, count).array_windows::<2>().rev() {
+        if age >= DAY {
+            break;
+        }
+        recent.push(&chain.full);
+        let step = unix_secs(successor.full.time).saturating_sub(unix_secs(chain.full.time));
+        age += step.min(MAX_STEP);
+    }
+    recent
+}
+
+/// The chains from the first of the last `count` scheduled ones on. A `count` of 1 spans only the
+/// newest chain.
+fn span(chains: &[Chain], count: usize) -> &[Chain] {
+    if count == 1 {
+        return &chains[chains.len().saturating_sub(1)..];
+    }
+    let oldest = (0..chains.len()).rev().filter(|at| chains[*at].is_scheduled()).nth(count - 1);
+    &chains[oldest.unwrap_or(0)..]
+}
+
 /// The chains that `count` keeps: that many scheduled ones, one fewer of the early ones since the
 /// first of those, and that many of the newest. A chain may appear twice.
 fn counted(chains: &[Chain], count: usize) -> Vec<&Chain> {
-    if count == 1 {
-        return Vec::from_iter(chains.last());
-    }
-    let oldest = (0..chains.len()).rev().filter(|at| chains[*at].is_scheduled()).nth(count - 1);
-    let mut kept: Vec<&Chain> = chains[oldest.unwrap_or(0)..].iter().collect();
+    let mut kept: Vec<&Chain> = span(chains, count).iter().collect();
     while kept.iter().filter(|chain| !chain.is_scheduled()).count() >= count
         && let Some(at) = least_missed(&kept).filter(|at| !kept[*at].is_scheduled())
     {
@@ -141,6 +172,22 @@ mod tests {
             Vec::from_iter(by_expendability(&chains).iter().map(|backup| backup.sequence)),
             [25, 24, 12, 0]
         );
+    }
+
+    #[test]
+    fn last_day_survives_a_jump_of_the_clock() {
+        let count_recent = |hours: &[u64], count| {
+            let chains = Vec::from_iter((1..).zip(hours).map(|(sequence, hour)| {
+                let time = UNIX_EPOCH + Duration::from_secs(hour * HOUR);
+                Chain::of(BackupFile::new("pi", sequence, time, 2, false))
+            }));
+            recent(&chains, count).len()
+        };
+        assert_eq!(count_recent(&[0, 8, 16, 24, 32, 40], 9), 3);
+        assert_eq!(count_recent(&[0, 1, 2, 500_000, 500_001], 9), 4, "the clock was set");
+        assert_eq!(count_recent(&[500_000, 500_001, 0, 1], 9), 3, "the clock was lost");
+        assert_eq!(count_recent(&[0, 1, 2, 3, 4], 3), 2, "the owner wants three");
+        assert_eq!(count_recent(&[0, 1], 1), 0);
     }
 
     #[test]

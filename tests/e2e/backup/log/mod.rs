@@ -353,11 +353,34 @@ fn power_cuts_do_not_shorten_the_span() {
         server.restart();
         put_and_wait(&server, "later");
     }
-    until("the middle to be thinned out", || {
-        (entries(dir.path(), ".db.gz").len() <= 5).then_some(())
-    });
     assert_eq!(keys(&restore(text(dir.path()), &["--at=2"]).0), "first");
     assert_eq!(keys(&restore(text(dir.path()), &[]).0), "later");
+}
+
+#[test]
+fn early_chains_of_the_last_day_stay() {
+    let dir = TempDir::new().unwrap();
+    let server = start(dir.path(), &["--backup-retention=2"]);
+    for _ in 0..6 {
+        put_and_wait(&server, "x");
+        request(&server).unwrap();
+    }
+    assert_eq!((entries(dir.path(), ".db.gz").len(), pieces(dir.path()).len()), (7, 6));
+}
+
+#[test]
+fn system_early_chains_of_the_last_day_leave_half_of_the_space_free() {
+    let Some(volume) = Volume::mount(32 << 20) else { return };
+    let server = start(volume.path(), &["--backup-retention=2"]);
+    let mut random = crate::support::random::Random::from_seed(1);
+    server.client().call(&put("large", random.bytes(1 << 20)));
+    while !server.log().contains("deleting a") {
+        server.client().call(&put("x", "1"));
+        request(&server).unwrap();
+    }
+    assert!(!server.log().contains("to make room"));
+    let fulls = entries(volume.path(), ".db.gz");
+    assert!(fulls.len() > 6 && text(&fulls[0]).contains("m1-000001-"), "{fulls:?}");
 }
 
 #[test]
