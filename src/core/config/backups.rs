@@ -13,8 +13,10 @@ use crate::go::{Nanos, format_duration, quote};
 // The defaults are those of k3s's scheduled snapshots.
 const DEFAULT_INTERVAL: Nanos = Nanos(12 * 3600 * 1_000_000_000);
 const DEFAULT_RETENTION: u64 = 5;
-/// The interval of the default directory's log.
-const DEFAULT_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval of the default directory's log. That log dies with the card, so it serves only to
+/// undo and to rewind, and each piece wears the card. Kubernetes compacts only revisions that are
+/// five minutes old, so a change stays in the key history until a piece has it, even if one fails.
+pub const DEFAULT_LOG_INTERVAL: Duration = Duration::from_mins(2);
 
 /// Where and how often a member backs itself up.
 #[derive(Clone, Debug, PartialEq, Eq)]

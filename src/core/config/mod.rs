@@ -40,7 +40,7 @@ pub mod yaml;
 mod tests;
 
 pub use auth::{Auth, JwtOptions, TokenType};
-pub use backups::Backups;
+pub use backups::{Backups, DEFAULT_LOG_INTERVAL};
 pub(crate) use backups::{Include, KeptPeriods};
 pub use bootstrap::{members as parse_members, same_urls};
 pub(crate) use bucket::{AccessKeys, BucketSettings, KeySource};

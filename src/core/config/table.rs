@@ -337,7 +337,7 @@ flags! {
         "backup-url" backup_url: String = "", "bucket for the backups instead of a directory, as s3://BUCKET/PREFIX?OPTION=VALUE&... The options are endpoint, region, path-style, ca-file and credentials-file. The usual AWS_ variables supply the keys and any missing option.";
         "backup-default-dir" backup_default_dir: String = "", "directory to use if neither --backup-dir nor --backup-url is set. The packaged service sets it.";
         "backup-interval" backup_interval: Interval = "12h", "time between backups, such as 6h or 1d, and at least 1s. No backup is written if nothing has changed.";
-        "backup-log-interval" backup_log_interval: Interval = "0s", "also send the changes since the last backup this often, such as 10s, so that a restore reaches the newest write or any moment. 0 turns it off; otherwise at least 1s. With --backup-default-dir in use, the default is 10s.";
+        "backup-log-interval" backup_log_interval: Interval = "0s", "also send the changes since the last backup this often, such as 10s, so that a restore reaches the newest write or any moment. 0 turns it off; otherwise at least 1s. With --backup-default-dir in use, the default is 2m.";
         "backup-retention" backup_retention: u64 = "5", "number of scheduled backups of this member to keep, at least 1. Up to one fewer early ones are kept beside them, and with a log all those of the last day while there is space. Backups of an earlier store with the same name are never removed.";
         "backup-keep-hourly" backup_keep_hourly: u64 = "0", "also keep the last backup of this many hours that have one.";
         "backup-keep-daily" backup_keep_daily: u64 = "0", "also keep the last backup of this many days (UTC) that have one.";

@@ -90,7 +90,8 @@ fn assert_monotonic(seen: &Mutex<u64>, now: u64) {
 fn advance_backup_log(server: &Server) -> i64 {
     let client = server.client();
     let written = client.call(&put("tick", "")).revision();
-    until("the log", || {
+    // The default directory gets a piece every two minutes.
+    until_within("the log", Duration::from_mins(3), Duration::from_millis(100), || {
         // In this order, the difference is at most the saved revision.
         let current = client.call(&key("tick")).revision();
         let (_, unsaved) = checks::samples(

@@ -35,7 +35,7 @@ fn system_every_destination_gets_the_log() {
         ),
         "998\n"
     );
-    board.prints("bramble backup /var/lib/bramble-backups", &["Changes are sent every 10s.\n"]);
+    board.prints("bramble backup /var/lib/bramble-backups", &["Changes are sent every 120s.\n"]);
     board.ok("bramble put c 1; systemctl restart bramble; ls /var/lib/bramble-backups/*.log/*.gz");
 }
 

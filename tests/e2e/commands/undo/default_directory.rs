@@ -128,7 +128,7 @@ fn undo_returns_the_last_value_across_idle_spans() {
 fn log_is_on_without_a_flag_and_undo_does_not_wait_for_it() {
     let dir = TempDir::new().unwrap();
     let store = start(dir.path(), &[]);
-    assert_eq!(backups(&store)["logIntervalSeconds"], 10);
+    assert_eq!(backups(&store)["logIntervalSeconds"], 120);
     store.put("secrets/shop/db", json!({"data": {"password": "second"}}));
     store.delete("secrets/shop/db");
     store.undo(&format!("secret shop/db --backup {}", dir.path().display()), "secrets/shop/db");

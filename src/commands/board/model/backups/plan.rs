@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::Destination;
+use bramble_core::config::DEFAULT_LOG_INTERVAL;
 use bramble_core::host::Mount;
 use bramble_core::pending_file::parent;
 
@@ -72,6 +73,7 @@ pub fn check_destination(text: &str, is_dir: bool) -> Result<(), String> {
 /// How often changes are sent to `destination`. A bucket charges for each request.
 pub fn log_interval(destination: &Destination) -> Duration {
     match destination {
+        Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR) => DEFAULT_LOG_INTERVAL,
         Destination::Directory(_) => Duration::from_secs(10),
         Destination::Bucket(_) => Duration::from_secs(60),
     }
