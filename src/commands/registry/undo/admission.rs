@@ -30,11 +30,10 @@
 //!
 //! - **Events, leases, Nodes, and what controllers recreate, such as a Deployment's Pods:**
 //!   ignored. If the user names a Node or a Pod, the command says how to export it.
-//! - **A Deployment's ReplicaSet:** returns if it had replicas and the Deployment would not create
-//!   it again, as when that is paused or in a rollout. The others are ignored, so
-//!   `kubectl rollout undo` loses its older history.
-//! - **A StatefulSet's ControllerRevision:** returns if a rollout from it was unfinished, so that
-//!   the Pods below a `partition` keep their template. So do all of such a DaemonSet's.
+//! - **A Deployment's ReplicaSet:** returns unless the Deployment would create it again, so
+//!   `kubectl rollout undo` keeps its history.
+//! - **The ControllerRevision of a StatefulSet or a DaemonSet:** returns for the same reason, unless
+//!   it is known to have the current template.
 //! - **What belongs only to ignored objects, such as a scanner's report on a ReplicaSet:** ignored,
 //!   unless it is a claim.
 //! - **A terminating object, other than a Pod:** stops terminating at once, and keeps its current

@@ -18,7 +18,7 @@ use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::{Generation, Version, may_have_deletion};
 use super::cluster::{Cluster, uid};
 use super::gitops;
-use super::workloads::{expected_pods, follows_deployment, precedes_rollout};
+use super::workloads::{follows_deployment, is_rollout_history};
 
 /// The resources that their controller creates again. What else an operator owns may hold state, so
 /// it returns.
@@ -258,8 +258,8 @@ fn deletion_of<'c>(
     // A Deployment does not replace a terminating ReplicaSet.
     let is_recreated = || gone_by.is_some() && follows_deployment(cluster, name, generation.last());
     let has_needed_template = match name.resource.as_str() {
-        "replicasets" => expected_pods(name, &object) > 0 && !is_recreated(),
-        "controllerrevisions" => precedes_rollout(cluster, name, generation.last()),
+        "replicasets" => !is_recreated(),
+        "controllerrevisions" => is_rollout_history(cluster, name, generation.last()),
         _ => false,
     };
     if is_derived(cluster, name, &object) && !still_has_files && !has_needed_template {

@@ -7,7 +7,7 @@
 //! object that counts as routine must be named.
 //!
 //! A Deployment creates only the ReplicaSet of its current template, and none while it is paused.
-//! Any other ReplicaSet with replicas therefore returns. The current one is left to the Deployment,
+//! Any other ReplicaSet therefore returns. The current one is left to the Deployment,
 //! because a returning dependent costs a restart of the controller manager.
 
 use std::collections::BTreeSet;

@@ -66,21 +66,24 @@ pub fn follows_deployment(cluster: &Cluster<'_>, name: &Name, put: &Version) -> 
     })
 }
 
-/// Whether the ControllerRevision `put` had the template from which a StatefulSet was rolling out.
-/// The Pods below its `partition` get that template, which no other object holds. A DaemonSet does
-/// not tell which revision that is, so all of its revisions count.
-pub fn precedes_rollout(cluster: &Cluster<'_>, name: &Name, put: &Version) -> bool {
-    last_owner(cluster, "statefulsets", name, put).is_some_and(|set| {
-        let status = &set["status"];
-        status["currentRevision"] == name.name && status["updateRevision"] != name.name
-    }) || last_owner(cluster, "daemonsets", name, put).is_some_and(|set| is_rolling_out(&set))
+/// Whether the ControllerRevision `put` had an earlier template of its owner, which no other object
+/// holds. `kubectl rollout undo` needs it, and so do the Pods below a StatefulSet's `partition`. A
+/// DaemonSet does not tell which revision is current, so all count once it has been edited.
+pub fn is_rollout_history(cluster: &Cluster<'_>, name: &Name, put: &Version) -> bool {
+    let has_moved_on =
+        |set: Value| set["status"]["updateRevision"].as_str().is_some_and(|new| new != name.name);
+    last_owner(cluster, "statefulsets", name, put).is_some_and(has_moved_on)
+        || last_owner(cluster, "daemonsets", name, put).is_some_and(|set| was_edited(&set))
+}
+
+fn was_edited(object: &Value) -> bool {
+    object["metadata"]["generation"].as_u64() > Some(1)
 }
 
 /// Whether some nodes lack a Pod with the current template of a DaemonSet that has had another.
 pub fn is_rolling_out(set: &Value) -> bool {
     let count = |field: &str| set["status"][field].as_u64().unwrap_or(0);
-    set["metadata"]["generation"].as_u64() > Some(1)
-        && count("updatedNumberScheduled") < count("desiredNumberScheduled")
+    was_edited(set) && count("updatedNumberScheduled") < count("desiredNumberScheduled")
 }
 
 /// The owner of `put`, an object of `resource`, as it was last written during that put's life.

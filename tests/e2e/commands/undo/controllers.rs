@@ -263,7 +263,8 @@ fn replica_set_returns_unless_its_deployment_would_create_it() {
         (false, "good", 1, true, false),
         (true, "good", 1, true, true),
         (false, "broken", 1, true, true),
-        (false, "broken", 0, true, false),
+        (false, "broken", 0, true, true),
+        (false, "good", 0, true, false),
         (false, "good", 1, false, true),
     ] {
         let store = Store::start();
@@ -290,14 +291,30 @@ fn replica_set_returns_unless_its_deployment_would_create_it() {
 }
 
 #[test]
-fn revision_returns_if_its_stateful_set_was_rolling_out_from_it() {
+fn rollout_history_returns_without_the_replica_sets_that_were_pruned() {
+    let store = Store::start();
+    let spec = |image| json!({"replicas": 0, "template": {"spec": {"image": image}}});
+    store.put(WEB, json!({"spec": spec(3)}));
+    for image in 1..=3 {
+        let mut set = owned_by(WEB);
+        set["spec"] = spec(image);
+        store.put(&format!("replicasets/shop/web-{image}"), set);
+    }
+    store.delete("replicasets/shop/web-1");
+    assert!(store.listed().is_empty());
+    store.delete(&format!("{WEB} replicasets/shop/web-2 replicasets/shop/web-3"));
+    store.undo("deploy shop/web", &format!("{WEB} replicasets/shop/web-2"));
+}
+
+#[test]
+fn revision_returns_unless_its_stateful_set_would_create_it() {
     const SET: &str = "statefulsets/shop/db";
     const REVISION: &str = "controllerrevisions/shop/db-1";
     for (current, update, returns) in [
         ("db-1", "db-2", true),
         ("db-1", "db-1", false),
         ("db-0", "db-1", false),
-        ("db-2", "db-2", false),
+        ("db-2", "db-2", true),
     ] {
         let store = Store::start();
         store.put(SET, json!({"status": {"currentRevision": current, "updateRevision": update}}));
@@ -362,7 +379,7 @@ fn absent_controller_manager_is_named_and_not_awaited() {
 }
 
 #[test]
-fn daemon_set_in_a_rollout_returns_with_its_revisions() {
+fn edited_daemon_set_returns_with_its_revisions() {
     const SET: &str = "daemonsets/shop/agent";
     const REVISIONS: &str = "controllerrevisions/shop/agent-1 controllerrevisions/shop/agent-2";
     for updated in [1, 2] {
@@ -375,8 +392,7 @@ fn daemon_set_in_a_rollout_returns_with_its_revisions() {
         store.delete(&format!("{SET} {REVISIONS}"));
         let before = store.pause();
         let text = store.run(&format!("undo {SET} --yes")).text();
-        let expected = if updated == 1 { format!("{SET} {REVISIONS}") } else { SET.to_owned() };
-        assert_eq!(store.paths_since(before).join(" "), expected);
+        assert_eq!(store.paths_since(before).join(" "), format!("{SET} {REVISIONS}"));
         assert_eq!(text.contains("kubectl rollout undo"), updated == 1, "{text}");
     }
 }
