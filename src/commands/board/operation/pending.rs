@@ -119,7 +119,7 @@ pub fn noted_value(kind: Kind, flag: &str) -> Option<String> {
 }
 
 /// The command line in the note of an unfinished command.
-fn note(kind: Kind) -> Option<String> {
+pub fn note(kind: Kind) -> Option<String> {
     fs::read_to_string(note_path(kind)).ok()
 }
 

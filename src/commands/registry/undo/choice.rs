@@ -208,7 +208,7 @@ impl UndoCommand<'_> {
         let all = report::since_command(query.namespace, mistake.intact_at, view);
         Err(failure("it is unknown which of these were the mistake")
             .unchanged()
-            .remedy(format!("Run the lines that you want, or for all: {all} --yes")))
+            .remedy(format!("The objects would lack any change in the gap. Run the lines that you want, or for all: {all} --yes")))
     }
 
     /// Warns of the other deletions at the moment of `mistake`. Returns the error with which a

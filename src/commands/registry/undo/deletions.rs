@@ -106,6 +106,12 @@ impl Deletion<'_> {
     pub fn is_exact(&self) -> bool {
         self.intact_at() + 1 == self.begun_by
     }
+
+    /// Whether the object is gone, and may have changed in a gap after its [`Deletion::intact`]
+    /// value.
+    pub fn may_be_outdated(&self, cluster: &Cluster<'_>) -> bool {
+        self.intact.is_some() && !self.is_exact() && !cluster.exists(self.name)
+    }
 }
 
 /// All known deletions, by name and then oldest first. It leaves out the objects that never return.

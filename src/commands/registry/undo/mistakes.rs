@@ -39,6 +39,9 @@ pub struct Mistake {
     pub undone_from: i64,
     /// The controllers that had seen it deleted nothing after this revision.
     pub controllers_stopped_by: i64,
+    /// Some of its objects [may be outdated](Deletion::may_be_outdated), and stay out because the
+    /// operator has named no moment.
+    pub withholds_outdated: bool,
     /// The released volumes whose files the operator has given up.
     pub abandoned_volumes: BTreeSet<Name>,
     /// The state of the files of each deleted volume that its claims had.
@@ -59,6 +62,7 @@ impl Mistake {
             begun_by: all().map(|root| root.begun_by).min()?,
             undone_from: i64::MAX,
             controllers_stopped_by: i64::MAX,
+            withholds_outdated: false,
             abandoned_volumes: BTreeSet::new(),
             files: FileStates::new(),
         })

@@ -28,8 +28,10 @@
 //!   cluster, or create a new Secret first, which the command names.
 //! - Between the rescue of a namespace or a manager and the exit of the controller manager, a GitOps
 //!   controller can create a deleted owner or namespace again. Its old claims are then left out.
-//! - Across a gap in the backups, a custom resource returns with an outdated status, and its
-//!   operator may repeat work.
+//! - An object that was both created and deleted in a gap of the history is unknown, so only the
+//!   gap is named.
+//! - If a moment is named, a custom resource can return from before a gap with an outdated status,
+//!   and its operator may repeat work.
 //! - An object that a deleted Namespace or PersistentVolume owns in another namespace does not join
 //!   the mistake, if it is collected and also compacted while the command waits for an answer.
 //! - If Helm's record cannot be decrypted, its last value but one returns. With delete hooks, that
@@ -167,6 +169,7 @@ impl UndoCommand<'_> {
 
     fn undo(&mut self, mistake: &mut Mistake, since: Option<At>) -> Result<()> {
         let view = self.cluster.past.view;
+        mistake.withholds_outdated = since.is_none() && has_outdated(&self.cluster, mistake);
         let mut plane = ControlPlane::survey(&mut self.source, &view.prefix)?;
         if is_noted(since) || is_noted(Some(At::Revision(mistake.intact_at))) {
             plane.is_interrupted = true;
@@ -292,11 +295,25 @@ impl UndoCommand<'_> {
     }
 }
 
-/// Whether this board has the note of an interrupted undo that goes back to `since`. The note is a
-/// [`report::repeat_command`].
+/// Whether this board has the note of an interrupted undo that goes back to `since`, or that names
+/// no moment either. The note is a [`report::repeat_command`].
 fn is_noted(since: Option<At>) -> bool {
-    let Some(At::Revision(revision)) = since else { return false };
-    pending::noted_value(Kind::Undo, "--since") == Some(revision.to_string())
+    let noted = pending::noted_value(Kind::Undo, "--since");
+    match since {
+        Some(At::Revision(revision)) => noted == Some(revision.to_string()),
+        Some(At::Time(_)) => false,
+        None => noted.is_none() && pending::note(Kind::Undo).is_some(),
+    }
+}
+
+/// Whether the last value of an object of `mistake` may lie in a gap.
+fn has_outdated(cluster: &Cluster<'_>, mistake: &Mistake) -> bool {
+    // Finding the deletions is expensive, and most histories have no gap.
+    if cluster.past.versions.gaps().next().is_none() {
+        return false;
+    }
+    let deletions = deletions::find(cluster);
+    mistake.members(&deletions).iter().any(|member| member.may_be_outdated(cluster))
 }
 
 fn server(source: &mut Source) -> &mut Server {

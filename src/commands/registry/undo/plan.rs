@@ -21,6 +21,7 @@ use super::formats::encode;
 use super::hazards;
 use super::mistakes::Mistake;
 use super::order::{is_gate, places};
+use super::report;
 use super::workloads::{self, expected_pods, follows_deployment, is_workload};
 
 /// A deletion that takes longer is taken to be stuck. Pods have 30 seconds to end.
@@ -91,6 +92,8 @@ pub struct UndoPlan<'c> {
     /// The claims and Secrets that cannot return, because a newer one has the name, each with its
     /// last intact value.
     pub displaced: BTreeMap<&'c Name, &'c Version>,
+    /// The objects that return from before a gap, because the operator has named a moment.
+    pub outdated: Vec<&'c Name>,
     /// The other objects that exist again under the same name, but are not the deleted ones.
     pub replaced: BTreeSet<&'c Name>,
     /// The objects that had returned, but whose names belong to other ones now.
@@ -119,6 +122,10 @@ impl<'c> UndoPlan<'c> {
         plan.add_volumes(cluster, deletions, &mut states.wanted);
         plan.add_workloads(cluster, &states);
         let candidates = plan.admit(cluster, deletions, mistake, &states);
+        let outdated = states.wanted.values().filter(|deletion| {
+            candidates.contains_key(deletion.name) && deletion.may_be_outdated(cluster)
+        });
+        plan.outdated = outdated.map(|deletion| deletion.name).collect();
         plan.add_steps(cluster, candidates);
         plan.add_allocations(cluster);
         plan.add_stand_ins(cluster, &states);
@@ -292,7 +299,8 @@ impl<'c> UndoPlan<'c> {
         states: &States<'_, 'c>,
     ) -> Candidates<'c> {
         let wanted = &states.wanted;
-        let (mut candidates, withheld) = self.await_files(cluster, mistake, wanted);
+        let (mut candidates, withheld) =
+            self.await_files(cluster, mistake, wanted, withheld_outdated(cluster, mistake, wanted));
         let refilled = BTreeSet::from_iter(candidates.keys().copied());
         let mut admission = Admission::new(cluster, wanted, &states.returned, &refilled);
         for (name, deletion) in wanted {
@@ -364,21 +372,26 @@ impl<'c> UndoPlan<'c> {
     }
 
     /// Returns the deleted volumes that have their files again, and the objects that must wait for
-    /// those of others: the claims, their owners, and what mounts them.
+    /// those of others: the claims, their owners, and what mounts them. It adds them to the objects
+    /// that are `withheld` already.
     fn await_files(
         &mut self,
         cluster: &'c Cluster<'c>,
         mistake: &Mistake,
         wanted: &DeletionsByName<'_, 'c>,
+        mut withheld: BTreeMap<&'c Name, Refusal>,
     ) -> (Candidates<'c>, BTreeMap<&'c Name, Refusal>) {
         let absent = || wanted.values().filter(|deletion| !cluster.exists(deletion.name));
         let intact = |deletion: &Deletion<'_>| {
             deletion.intact.map(|put| cluster.object(deletion.name, put)).unwrap_or_default()
         };
         let mut volumes = BTreeMap::new();
-        let mut withheld = BTreeMap::new();
         let mut owners = BTreeMap::new();
         for claim in absent().filter(|deletion| deletion.name.resource == CLAIMS) {
+            if let Some(refusal) = withheld.get(claim.name) {
+                owners.extend(claim.owner_uids.iter().map(|uid| (uid, refusal.clone())));
+                continue;
+            }
             let Some((volume, put)) = files::reclaimed(cluster, &intact(claim)) else { continue };
             self.reclaimed.push(volume);
             let candidate = match mistake.files.get(volume).cloned().unwrap_or(Files::Pending) {
@@ -585,6 +598,20 @@ impl<'c> UndoPlan<'c> {
             }
         }
     }
+}
+
+/// The `wanted` objects that stay out because their last values may lie in a gap.
+fn withheld_outdated<'c>(
+    cluster: &Cluster<'_>,
+    mistake: &Mistake,
+    wanted: &DeletionsByName<'_, 'c>,
+) -> BTreeMap<&'c Name, Refusal> {
+    if !mistake.withholds_outdated {
+        return BTreeMap::new();
+    }
+    let refusal = report::lies_in_gap(mistake, cluster.past.view);
+    let outdated = wanted.values().filter(|deletion| deletion.may_be_outdated(cluster));
+    outdated.map(|deletion| (deletion.name, refusal.clone())).collect()
 }
 
 /// Whether the deletion of `name` takes others along, although it does not own them.

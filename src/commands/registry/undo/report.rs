@@ -15,7 +15,7 @@ use super::super::fields::{items, text};
 use super::super::lifecycle::{is_reclaimed, is_released};
 use super::super::names::{CLAIMS, NAMESPACES, Name, PREFIX, VOLUMES, enumerate};
 use super::super::past::{Generation, Version};
-use super::admission::{advice_to_retain, volume_of};
+use super::admission::{Refusal, advice_to_retain, volume_of};
 use super::cluster::Cluster;
 use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
@@ -182,6 +182,10 @@ pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
     }
     for (words, names) in [
         (
+            "these return as they were before a gap in the history, and lack any change in it",
+            plan.outdated.clone(),
+        ),
+        (
             "the files of these claims are gone with their volumes, so they get new, empty ones",
             plan.emptied(),
         ),
@@ -271,7 +275,11 @@ fn exchange(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Vec<String> {
         format!("{kubectl} delete {} {}", name.resource, shell_argument(&name.name)),
         format!("  {}", undo_command(name, put.until, cluster.past.view)),
     ];
-    let lead = format!("Warning: left out {name}, because a new one has its name.");
+    let mut lead = format!("Warning: left out {name}, because a new one has its name.");
+    if cluster.past.versions.gaps().any(|(last, _)| last == put.until) {
+        lead +=
+            " The old one's last changes may lie in a gap of the history, and would be missing.";
+    }
     if name.resource != CLAIMS {
         return [
             vec![format!("{lead} To give that up, stop any operator that creates it, and run:")],
@@ -341,23 +349,46 @@ pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
     command(&format!("undo {} --since {revision}", shell_argument(&name.to_string())), view)
 }
 
-/// The command that continues the undo of `mistake`.
+/// The command that continues the undo of `mistake`. It names no moment if that would bring back
+/// the outdated values that this undo withholds.
 pub fn repeat_command(mistake: &Mistake, view: &View) -> String {
+    if mistake.withholds_outdated {
+        command(&format!("undo{}", subject(mistake)), view)
+    } else {
+        command_with_moment(mistake, view)
+    }
+}
+
+/// The reason for which the objects of `mistake` that may be outdated are left out.
+pub fn lies_in_gap(mistake: &Mistake, view: &View) -> Refusal {
+    format!(
+        "the last changes may lie in a gap of the history. To accept the values from before the gap, run `{}`",
+        command_with_moment(mistake, view)
+    )
+}
+
+fn command_with_moment(mistake: &Mistake, view: &View) -> String {
+    command(&format!("undo{} --since {}", subject(mistake), mistake.intact_at), view)
+}
+
+/// The arguments that name `mistake`, after a space. Empty if it spans several namespaces.
+fn subject(mistake: &Mistake) -> String {
     match (&mistake.roots()[..], &Vec::from_iter(mistake.namespaces())[..]) {
-        ([root], _) if root.resource != NAMESPACES => undo_command(root, mistake.intact_at, view),
-        (_, [namespace]) => since_command(namespace, mistake.intact_at, view),
-        _ => since_command("", mistake.intact_at, view),
+        ([root], _) if root.resource != NAMESPACES => {
+            format!(" {}", shell_argument(&root.to_string()))
+        }
+        (_, [namespace]) => namespace_flag(namespace),
+        _ => String::new(),
     }
 }
 
 /// The command for the deletions after `revision` in `namespace`, or in all if that is empty.
 pub fn since_command(namespace: &str, revision: i64, view: &View) -> String {
-    let scope = if namespace.is_empty() {
-        String::new()
-    } else {
-        format!(" -n {}", shell_argument(namespace))
-    };
-    command(&format!("undo{scope} --since {revision}"), view)
+    command(&format!("undo{} --since {revision}", namespace_flag(namespace)), view)
+}
+
+fn namespace_flag(namespace: &str) -> String {
+    if namespace.is_empty() { String::new() } else { format!(" -n {}", shell_argument(namespace)) }
 }
 
 fn export_advice(name: &Name, revision: i64, view: &View) -> String {

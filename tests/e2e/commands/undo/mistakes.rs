@@ -138,10 +138,43 @@ fn gap_is_named_and_an_outdated_schedule_does_not_repeat() {
         &store.undo("-n shop", ""),
         &["only the server's key history", "reach back only to", "found no such deletion"],
     );
-    let text =
-        store.undo(&format!("-n shop --backup {place}"), "namespaces/shop cronjobs/shop/nightly");
+    let text = store.undo(
+        &format!("-n shop --since 3 --backup {place}"),
+        "namespaces/shop cronjobs/shop/nightly",
+    );
     assert_says(&text, &["(revisions 3 to 8)", "Deleted: before "]);
     assert_eq!(store.get("cronjobs/shop/nightly")["status"]["lastScheduleTime"], deleted_by);
+}
+
+#[test]
+fn object_that_may_have_changed_in_a_gap_returns_only_for_a_named_moment() {
+    const SECRET: &str = "secrets/shop/db";
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display();
+    let builder =
+        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
+    let store = Store::on(builder.start());
+    store.put(SECRET, json!({"data": {"password": "old"}}));
+    store.put("configmaps/shop/a", json!({}));
+    store.terminate("namespaces/shop");
+    crate::e2e::backup::scheduled::request(&store.server).unwrap();
+    store.put(SECRET, json!({"data": {"password": "new"}}));
+    store.delete(SECRET);
+    store.server.client().call(&compact(store.pause()));
+    store.delete("configmaps/shop/a namespaces/shop");
+
+    let output = store.run(&format!("undo secret shop/db --yes --backup {place}"));
+    output.failure(1, "not everything is back: secrets/shop/db");
+    let text =
+        store.undo(&format!("-n shop --backup {place}"), "namespaces/shop configmaps/shop/a");
+    assert_says(&text, &["left out secrets/shop/db, because the last changes may lie in a gap"]);
+    let repeat = text.split_once("and then run: sudo bramble ").unwrap().1.lines().next().unwrap();
+    store.run(&format!("{repeat} --yes")).failure(1, "not everything is back: secrets/shop/db");
+    assert!(store.get(SECRET).is_null());
+
+    let accept = text.split_once("run `sudo bramble undo ").unwrap().1.split_once('`').unwrap().0;
+    assert_says(&store.undo(accept, SECRET), &["lack any change in it: secrets/shop/db"]);
+    assert_eq!(store.get(SECRET)["data"]["password"], "old");
 }
 
 #[test]
