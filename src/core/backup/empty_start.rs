@@ -6,9 +6,10 @@
 //! [`Marker::MayStartEmpty`], so removing `member.restoring` allows a start with an empty store. A
 //! command that moves a store aside sets the same marker.
 //!
-//! Only a start without a store reads the destination, for at most [`LISTING_TIMEOUT`]. If that
-//! fails, the default directory and the carried files decide. A member with peers gets its data from
-//! them, and is not checked.
+//! Only a start without a store reads the destination, for at most [`LISTING_TIMEOUT`]. The backups
+//! of every name count, because the board may have been renamed. If the listing fails or is empty,
+//! the default directory and the carried files decide. A member with peers gets its data from them,
+//! and is not checked.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -79,40 +80,40 @@ fn await_restore(dirs: &DataDir) -> Result<(), Fault> {
 /// Whether the member is known to have held a Kubernetes.
 fn has_lost_kubernetes(config: &Config, settings: &Backups) -> bool {
     let destination = Destination::of(settings);
-    // The default directory belongs to this board, under any of its names.
-    let member = if settings.is_default_dir { None } else { Some(config.name.clone()) };
     let (sender, result) = mpsc::channel();
     // A hung mount blocks this thread for good.
     let listing = thread::Builder::new()
         .name(super::WORKER_THREAD.into())
-        .spawn(move || _ = sender.send(holds_kubernetes(&destination, member.as_deref())));
+        .spawn(move || _ = sender.send(holds_kubernetes(&destination)));
     if listing.is_ok()
-        && let Ok(Ok(is_found)) = result.recv_timeout(LISTING_TIMEOUT)
+        && let Ok(Ok(Some(is_found))) = result.recv_timeout(LISTING_TIMEOUT)
     {
         return is_found;
     }
     let default_dir = Destination::Directory(PACKAGED_BACKUP_DIR.into());
     Attachments::load(&config.dirs().carried_files()).is_ok_and(|files| has_credentials(&files))
-        || holds_kubernetes(&default_dir, None).unwrap_or(false)
+        || matches!(holds_kubernetes(&default_dir), Ok(Some(true)))
 }
 
-/// Whether the newest history of `member`, or of any member, may be that of a Kubernetes. The server
-/// cannot read an encrypted backup, so that counts too.
-fn holds_kubernetes(destination: &Destination, member: Option<&str>) -> Result<bool, Fault> {
-    let mut backups = destination.backups()?;
-    backups.retain(|backup| member.is_none_or(|name| backup.is_of(name)));
+/// Whether the newest history of any member may be that of a Kubernetes, or `None` without any
+/// backup. The server cannot read an encrypted backup, so that counts too.
+fn holds_kubernetes(destination: &Destination) -> Result<Option<bool>, Fault> {
+    let backups = destination.backups()?;
+    if backups.is_empty() {
+        return Ok(None);
+    }
     for backup in backups.chunk_by(|a, b| a.member == b.member).flat_map(newest_history) {
         if backup.is_encrypted {
-            return Ok(true);
+            return Ok(Some(true));
         }
         let headers = read_headers(destination, backup, &Identities::default())?;
         if headers.lineage.is_some_and(|lineage| lineage.kubernetes.is_some())
             || has_credentials(&headers.attachments)
         {
-            return Ok(true);
+            return Ok(Some(true));
         }
     }
-    Ok(false)
+    Ok(Some(false))
 }
 
 /// The backups of one member's last history, newest first.

@@ -43,6 +43,22 @@ fn system_missing_backup_disk_blocks_only_a_start_without_a_store() {
 }
 
 #[test]
+fn system_renamed_board_waits_like_any_other() {
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok(&format!("{LOSE_STORE} /var/lib/bramble-backups/*"));
+    site.ok("echo ETCD_NAME=renamed >>/etc/default/bramble");
+    assert_waits(&site);
+}
+
+#[test]
+fn system_carried_token_makes_a_board_without_backups_wait() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok("systemctl stop k3s; systemctl stop bramble");
+    site.ok("rm -r /var/lib/bramble/member /var/lib/bramble-backups/*");
+    assert_waits(&site);
+}
+
+#[test]
 fn system_fresh_switch_declines_the_restore() {
     let uninstall = "rm -r /var/lib/rancher /etc/rancher /etc/systemd/system/k3s.service";
     for script in ["true", uninstall] {
