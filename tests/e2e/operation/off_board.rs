@@ -86,6 +86,7 @@ fn system_share_with_encrypted_backups_gets_no_second_key() {
     assert_offers_no_key("bramble backup");
 
     // Another board's backups count too.
+    site.ok("./k3s install");
     wipe_card(&site, 1);
     site.ok("cd /mnt/nas/bramble; for file in *.age; do mv $file other$file; done");
     install_with_snapshots_on_share(&site);

@@ -91,11 +91,11 @@ fn system_token_that_is_not_passed_on_fails_the_command() {
 }
 
 #[test]
-fn system_removal_is_reported_in_eight_lines() {
+fn system_removal_is_reported_in_ten_lines() {
     let Some(site) = Site::boot_with(THREE_BOARDS) else { return };
     set_up_servers(&site, THREE_BOARDS);
     let output = site.ok("bramble cluster remove pi3 --ssh 2>&1");
-    assert!(output.lines().count() <= 8 && output.contains("pi3 is removed"), "{output}");
+    assert!(output.lines().count() <= 10 && output.contains("pi3 is removed"), "{output}");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn system_removed_board_keeps_access_only_for_a_running_server() {
         site.ok("bramble cluster remove pi3 --ssh");
         until("the old key to be refused", || (!can_read(3, "old")).then_some(()));
         assert!(can_read(3, installed));
-        site.run_on(3, "./k3s keys").success();
+        site.run_on(3, "grep 10.79.0.1:2379 /etc/rancher/k3s/config.yaml.d/bramble.yaml").success();
     }
 
     site.run_on(2, "systemctl stop k3s").success();

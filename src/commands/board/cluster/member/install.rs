@@ -369,7 +369,7 @@ impl Installer<'_> {
         folder::create_dir(target, 0o755)?;
         self.record.write_keys(target)?;
         if self.new_revocations() > 0 {
-            println_lossy!("Revoked keys that are new to this board: {}.", self.new_revocations());
+            println_detail!("Revoked keys that are new to this board: {}.", self.new_revocations());
         }
         if target.join(CLIENT_KEY).exists() && !is_installed(self.dir, CLIENT_KEY)? {
             println_escaped!(
