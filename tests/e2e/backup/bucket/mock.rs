@@ -232,6 +232,9 @@ impl State {
                     )
                     .into()
             }
+            Operation::Get if !self.objects.contains_key(&key) => {
+                return (404, "", error("NoSuchKey", target));
+            }
             Operation::Get => response = self.objects[&key].clone(),
             Operation::Put => _ = self.objects.insert(key, body),
             Operation::Delete => _ = self.objects.remove(&key),
