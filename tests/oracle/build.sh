@@ -1,12 +1,12 @@
 #!/bin/sh
 # Builds what Bramble is held against into tests/oracle/bin. Usage: build.sh [PART]... (none: the first three).
-#   etcd       etcd, etcdctl, etcdutl 3.7.3     (about a minute)
+#   etcd       etcd, etcdctl, etcdutl 3.7.5     (about a minute)
 #   etcdctl34  etcdctl 3.4, as Debian has it    (seconds)
 #   benchmark  etcd's load generator 3.6.8      (about 20 seconds)
 #   kube-client  Kubernetes' request pattern on etcd's Go client, from etcd/kube-client (seconds)
-#   kube       kube-apiserver, kube-controller-manager, kube-scheduler, kubectl 1.37.2 (about 10 minutes)
+#   kube       kube-apiserver, kube-controller-manager, kube-scheduler, kubectl 1.38.0 (about 10 minutes)
 #   etcd34, etcd35, etcd36   servers 3.4.13, 3.5.36 and 3.6.8, as sources of migrations (about a minute each)
-#   kine       kine 0.17.6, k3s's SQLite datastore; needs a C compiler (about 5 minutes)
+#   kine       kine 0.18.0, k3s's SQLite datastore; needs a C compiler (about 5 minutes)
 # Nothing is done when the binaries are up to date: a stamp beside them holds what they were built from.
 set -eu
 
@@ -77,7 +77,7 @@ kube_client() (
 
 kube() {
     version=k8s.io/component-base/version
-    compile kube "-X $version.gitVersion=v1.37.2 -X $version.gitMajor=1 -X $version.gitMinor=37" \
+    compile kube "-X $version.gitVersion=v1.38.0 -X $version.gitMajor=1 -X $version.gitMinor=38" \
         kube-apiserver=k8s.io/kubernetes/cmd/kube-apiserver \
         kube-controller-manager=k8s.io/kubernetes/cmd/kube-controller-manager \
         kube-scheduler=k8s.io/kubernetes/cmd/kube-scheduler \
