@@ -1,12 +1,15 @@
 // Command schema generates the table with which `bramble registry` decodes Kubernetes objects.
 // The format is described in src/commands/registry/schema.rs. Run it in tests/oracle/kube:
 //
-//	go run ./schema ../../../src/commands/registry/schema.gz          writes the table
+//	go run ./schema ../../../src/commands/registry/schema.gz          updates the table
 //	go run ./schema -check ../../../src/commands/registry/schema.gz   fails if the table is out of date
 //
 // The field names, numbers and types come, by reflection, from the Kubernetes authors' Go modules
 // k8s.io/api, k8s.io/apimachinery, k8s.io/apiextensions-apiserver and k8s.io/kube-aggregator
 // (Apache-2.0), at the version in go.mod. The table holds no code or comments from them.
+//
+// A store and its backups outlive a release of Kubernetes. So the kinds and fields that the modules
+// have dropped are carried over from the existing table.
 package main
 
 import (
@@ -55,43 +58,133 @@ type anyKind struct {
 	Metadata metav1.ObjectMeta `json:"metadata,omitzero" protobuf:"bytes,1"`
 }
 
-// table collects one line per message. Messages with equal fields share a line.
-type table struct {
-	lines  []string
-	byType map[reflect.Type]int
-	byLine map[string]int
+// none is the index of a message that the existing table lacks.
+const none = -1
+
+// existingTable is the table that is being replaced.
+type existingTable struct {
+	// kinds maps "APIVERSION KIND" to the index of its message.
+	kinds    map[string]int
+	messages [][]existingField
 }
 
-// message returns the index of a struct's line, and adds the line if necessary.
-func (t *table) message(typ reflect.Type) int {
-	if index, ok := t.byType[typ]; ok {
+// existingField is a field of an existingTable.
+type existingField struct {
+	number, name string
+	// code is the field's TYPE, without the index of its message.
+	code    string
+	message int
+}
+
+func parse(text []byte) existingTable {
+	head, body, _ := strings.Cut(strings.TrimPrefix(string(text), header+"\n"), "\n\n")
+	parsed := existingTable{kinds: map[string]int{}}
+	for line := range strings.SplitSeq(head, "\n") {
+		name, index := cutIndex(line)
+		parsed.kinds[strings.TrimSpace(name)] = index
+	}
+	for line := range strings.Lines(body) {
+		var fields []existingField
+		for field := range strings.FieldsSeq(line) {
+			parts := strings.Split(field, ",")
+			code, message := cutIndex(parts[2])
+			fields = append(fields, existingField{parts[0], parts[1], code, message})
+		}
+		parsed.messages = append(parsed.messages, fields)
+	}
+	return parsed
+}
+
+// cutIndex removes the index of a message from the end of text.
+func cutIndex(text string) (string, int) {
+	rest := strings.TrimRight(text, "0123456789")
+	index, err := strconv.Atoi(text[len(rest):])
+	if err != nil {
+		return text, none
+	}
+	return rest, index
+}
+
+// origin names the sources of a message: a struct or nil, and an existing message or none.
+type origin struct {
+	typ      reflect.Type
+	existing int
+}
+
+// table collects one line per message. Messages with equal fields share a line.
+type table struct {
+	existing existingTable
+	lines    []string
+	byOrigin map[origin]int
+	byLine   map[string]int
+}
+
+// message returns the index of a message's line, and adds the line if necessary.
+func (t *table) message(from origin) int {
+	if index, ok := t.byOrigin[from]; ok {
 		return index
 	}
 	// The index is reserved first, because a message may contain itself.
 	index := len(t.lines)
 	t.lines = append(t.lines, "")
-	t.byType[typ] = index
-	var fields []string
-	for field := range typ.Fields() {
-		// The type is stored in the envelope.
-		if field.Type != reflect.TypeFor[metav1.TypeMeta]() {
-			fields = append(fields, t.field(typ, field))
-		}
-	}
-	line := strings.Join(fields, " ")
+	t.byOrigin[from] = index
+	line := strings.Join(t.fields(from), " ")
 	if equal, ok := t.byLine[line]; ok && index == len(t.lines)-1 {
 		t.lines, index = t.lines[:index], equal
 	}
-	t.lines[index], t.byLine[line], t.byType[typ] = line, index, index
+	t.lines[index], t.byLine[line], t.byOrigin[from] = line, index, index
 	return index
 }
 
-// field describes a field as NUMBER,NAME,TYPE.
-func (t *table) field(parent reflect.Type, field reflect.StructField) string {
+// fields describes the fields of the struct, and then those that only the existing message has.
+func (t *table) fields(from origin) []string {
+	var fields []string
+	var dropped []existingField
+	if from.existing != none {
+		dropped = slices.Clone(t.existing.messages[from.existing])
+	}
+	if from.typ != nil {
+		for field := range from.typ.Fields() {
+			// The type is stored in the envelope.
+			if field.Type == reflect.TypeFor[metav1.TypeMeta]() {
+				continue
+			}
+			existing := none
+			hasNumber := func(old existingField) bool { return old.number == fieldNumber(from.typ, field) }
+			if at := slices.IndexFunc(dropped, hasNumber); at >= 0 {
+				existing = dropped[at].message
+				dropped = slices.Delete(dropped, at, at+1)
+			}
+			fields = append(fields, t.field(from.typ, field, existing))
+		}
+	}
+	for _, old := range dropped {
+		code := old.code
+		// Newer objects lack the field.
+		if from.typ != nil && !strings.HasPrefix(code, "?") {
+			code = "?" + code
+		}
+		if old.message != none {
+			code += strconv.Itoa(t.message(origin{nil, old.message}))
+		}
+		fields = append(fields, old.number+","+old.name+","+code)
+	}
+	return fields
+}
+
+func fieldNumber(parent reflect.Type, field reflect.StructField) string {
 	wire := strings.Split(field.Tag.Get("protobuf"), ",")
+	if len(wire) < 2 {
+		log.Fatalf("%v.%s has no protobuf number: %s", parent, field.Name, field.Tag)
+	}
+	return wire[1]
+}
+
+// field describes a field as NUMBER,NAME,TYPE.
+func (t *table) field(parent reflect.Type, field reflect.StructField, existing int) string {
 	options := strings.Split(field.Tag.Get("json"), ",")
 	name, options := options[0], options[1:]
-	if len(wire) < 2 || name == "-" || slices.Contains(options, "string") {
+	if name == "-" || slices.Contains(options, "string") {
 		log.Fatalf("%v.%s has unsupported tags: %s", parent, field.Name, field.Tag)
 	}
 	if name == "" && !field.Anonymous {
@@ -110,7 +203,7 @@ func (t *table) field(parent reflect.Type, field reflect.StructField) string {
 	case typ.Kind() == reflect.Slice && typ.Elem().Kind() != reflect.Uint8 && !isStringList(typ):
 		typ, prefix = typ.Elem(), prefix+"["
 	}
-	return wire[1] + "," + name + "," + prefix + t.code(typ)
+	return fieldNumber(parent, field) + "," + name + "," + prefix + t.code(typ, existing)
 }
 
 // isStringList reports whether a slice, such as ExtraValue, is stored as a message of its own.
@@ -120,17 +213,17 @@ func isStringList(typ reflect.Type) bool {
 }
 
 // code returns the type code of a single value.
-func (t *table) code(typ reflect.Type) string {
+func (t *table) code(typ reflect.Type, existing int) string {
 	isCustom := reflect.PointerTo(typ).Implements(reflect.TypeFor[json.Marshaler]())
 	switch {
 	case isCustom && customCodes[typ.Name()] != "":
 		return customCodes[typ.Name()]
 	case isCustom && strings.HasPrefix(typ.Name(), "JSONSchemaPropsOr"):
-		return "|" + strconv.Itoa(t.message(typ))
+		return "|" + strconv.Itoa(t.message(origin{typ, existing}))
 	case isCustom:
 		// An encoding that the decoder does not know.
 	case typ.Kind() == reflect.Struct:
-		return strconv.Itoa(t.message(typ))
+		return strconv.Itoa(t.message(origin{typ, existing}))
 	case isStringList(typ):
 		return "l"
 	case typ.Kind() == reflect.Slice && typ.Elem().Kind() == reflect.Uint8:
@@ -159,11 +252,17 @@ func storedKinds() map[string]reflect.Type {
 	return kinds
 }
 
-func generate() []byte {
-	t := table{byType: map[reflect.Type]int{}, byLine: map[string]int{}}
-	t.message(reflect.TypeFor[anyKind]())
+func generate(existing existingTable) []byte {
+	t := table{existing: existing, byOrigin: map[origin]int{}, byLine: map[string]int{}}
+	t.message(origin{reflect.TypeFor[anyKind](), 0})
+	kinds := map[string]origin{}
+	for name, typ := range storedKinds() {
+		kinds[name] = origin{typ, none}
+	}
+	for name, index := range existing.kinds {
+		kinds[name] = origin{kinds[name].typ, index}
+	}
 	text := []byte(header + "\n")
-	kinds := storedKinds()
 	for _, name := range slices.Sorted(maps.Keys(kinds)) {
 		text = fmt.Appendf(text, "%s %d\n", name, t.message(kinds[name]))
 	}
@@ -183,21 +282,16 @@ func write(path string, text []byte) error {
 	return os.WriteFile(path, file.Bytes(), 0o644)
 }
 
-// check compares the text, because the compressed bytes may differ between Go releases.
-func check(path string, text []byte) error {
+func read(path string) ([]byte, error) {
 	file, err := os.ReadFile(path)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	reader, err := gzip.NewReader(bytes.NewReader(file))
 	if err != nil {
-		return err
+		return nil, err
 	}
-	stored, err := io.ReadAll(reader)
-	if err == nil && !bytes.Equal(stored, text) {
-		return fmt.Errorf("%s is out of date: run this command without -check", path)
-	}
-	return err
+	return io.ReadAll(reader)
 }
 
 func main() {
@@ -207,11 +301,20 @@ func main() {
 	if flag.NArg() != 1 {
 		log.Fatal("usage: schema [-check] FILE")
 	}
-	action := write
-	if *checkOnly {
-		action = check
+	path := flag.Arg(0)
+	existing, err := read(path)
+	if err != nil {
+		log.Fatal(err)
 	}
-	if err := action(flag.Arg(0), generate()); err != nil {
+	text := generate(parse(existing))
+	// This compares the text, because the compressed bytes may differ between Go releases.
+	if bytes.Equal(text, existing) {
+		return
+	}
+	if *checkOnly {
+		log.Fatalf("%s is out of date: run this command without -check", path)
+	}
+	if err := write(path, text); err != nil {
 		log.Fatal(err)
 	}
 }
