@@ -13,8 +13,10 @@ tool (
 )
 
 require (
+	k8s.io/api v0.38.0
 	k8s.io/apiextensions-apiserver v0.0.0
 	k8s.io/apimachinery v0.38.0
+	k8s.io/apiserver v0.38.0
 	k8s.io/client-go v0.38.0
 	k8s.io/kube-aggregator v0.0.0
 )
@@ -138,9 +140,7 @@ require (
 	gopkg.in/evanphx/json-patch.v4 v4.13.0 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	gopkg.in/natefinch/lumberjack.v2 v2.2.1 // indirect
-	k8s.io/api v0.38.0 // indirect
 	k8s.io/apiextensions-api v0.38.0 // indirect
-	k8s.io/apiserver v0.38.0 // indirect
 	k8s.io/cli-runtime v0.38.0 // indirect
 	k8s.io/cloud-provider v0.38.0 // indirect
 	k8s.io/cluster-bootstrap v0.0.0 // indirect
