@@ -15,7 +15,7 @@ use super::{Certs, oracle, under_test};
 pub enum Version {
     /// 3.4
     V34,
-    /// 3.7.3
+    /// 3.7.5
     V37,
     /// Bramble's own client, invoked as `etcdctl`.
     Own,

@@ -1,4 +1,4 @@
-//! Differential tests: sends the same requests to etcd 3.7.3 and to the server under test. The
+//! Differential tests: sends the same requests to etcd 3.7.5 and to the server under test. The
 //! responses must be equal, except for the differences listed in [`normalise`].
 //!
 //! A case starts with two empty servers and is determined by its seed. A failing case is shrunk by

@@ -1,7 +1,7 @@
-//! Runs the same etcdctl scripts against etcd 3.7.3 and the server under test, using etcdctl 3.4
-//! and 3.7.3. Output and exit codes must match, except for the differences listed in [`normalise`].
+//! Runs the same etcdctl scripts against etcd 3.7.5 and the server under test, using etcdctl 3.4
+//! and 3.7.5. Output and exit codes must match, except for the differences listed in [`normalise`].
 //!
-//! The scripts also compare Bramble's own commands with etcdctl 3.7.3, both against the same
+//! The scripts also compare Bramble's own commands with etcdctl 3.7.5, both against the same
 //! kind of server.
 //!
 //! The two servers run one after the other on the same ports, so their ids, URLs and addresses are
@@ -182,7 +182,7 @@ fn compare(name: &str, text: &str, version: Version, security: Security) {
     assert_same(&format!("{name}-{version:?}-{security:?}"), &expected, &actual);
 }
 
-/// Runs a script with etcdctl 3.7.3 and with Bramble's commands, each against a fresh instance of
+/// Runs a script with etcdctl 3.7.5 and with Bramble's commands, each against a fresh instance of
 /// `server`, and compares the transcripts.
 fn compare_clients(name: &str, text: &str, server: &Path, security: Security) {
     let script = Script::parse(name, text);

@@ -1,4 +1,4 @@
-//! Runs the Kubernetes 1.37 control plane against the server, with kubeadm's flags or the package's
+//! Runs the Kubernetes 1.38 control plane against the server, with kubeadm's flags or the package's
 //! settings: `make soak SUITE=kube`.
 //!
 //! The apiserver has both of its self-checks enabled. It panics if a watch cache differs from the

@@ -1,4 +1,4 @@
-# One object of each kind that Kubernetes 1.37 stores, with all APIs enabled, except for the kinds that the control plane creates
+# One object of each kind that Kubernetes 1.38 stores, with all APIs enabled, except for the kinds that the control plane creates
 # itself. objects.rs fills in the words that start with `$`.
 apiVersion: v1
 kind: Pod

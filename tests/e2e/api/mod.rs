@@ -1,4 +1,4 @@
-//! Tests of the v3 API's semantics over raw gRPC. They also pass against etcd 3.7.3: run them with
+//! Tests of the v3 API's semantics over raw gRPC. They also pass against etcd 3.7.5: run them with
 //! `BRAMBLE_BIN=tests/oracle/bin/etcd`.
 
 mod cluster;
