@@ -42,6 +42,7 @@
 //! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`text_file`], [`time_text`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`time_text`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`text_file`], [`error`] |
+//! | [`kube_value`] | Removes the encryption and compression of a value that Kubernetes has stored | [`host`] |
 //! | [`pending_file`] | Atomic creation and replacement of a file | [`host`], [`error`] |
 //! | [`host`] | File system, clocks and randomness, replaceable in tests | [`data_dir`] |
 //! | [`data_dir`] | The paths and marker files of a data directory | [`error`] |
@@ -76,6 +77,7 @@ pub mod grpc;
 pub mod host;
 pub mod http2;
 pub mod json;
+pub mod kube_value;
 pub mod lease;
 pub mod logging;
 pub mod memory;

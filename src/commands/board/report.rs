@@ -168,7 +168,7 @@ fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
         facts.role == Role::Absent && !facts.has_record && facts.tokens.file.is_none();
     let was_server = || {
         facts.store.bootstrap_key.is_some()
-            && node::role(service, &board.name) == Some(NodeRole::Server)
+            && node::role(service, &board.name, &[]) == Some(NodeRole::Server)
     };
     let message = "This board was a k3s server, but its settings are not back, so do not install k3s yet. Delete its Node if it is to be \
                    no server. Otherwise mount its backup disk, and run this where you keep the directory bramble-cluster, with \

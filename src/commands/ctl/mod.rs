@@ -11,7 +11,7 @@
 //!
 //! `backup.rs`, `close.rs`, `cluster/`, `disk.rs`, `k3s.rs`, `migrate.rs`, `restore.rs`, `status/`
 //! and `verify.rs` are Bramble's own commands. The remaining files implement etcdctl's.
-//! `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
+//! `tests/compat/etcdctl` compares their output with etcdctl 3.7.5.
 
 mod auth;
 mod backup;
@@ -51,5 +51,6 @@ use crate::terminal::Exit;
 pub use commands::{brief_help, first_word, is_command, run};
 // For the fuzz targets.
 pub use crate::board::machine::environment;
+pub use crate::board::model::k3s::keyring::Keyring;
 pub use crate::board::model::pki::roster;
 pub use crate::registry::{decode, render};

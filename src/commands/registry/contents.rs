@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use bramble_core::kube_value::Unreadable;
 use serde_json::Value;
 
 use super::decode::{
@@ -13,23 +14,29 @@ use super::{View, render};
 
 /// A stored value, and whether it may be shown.
 pub struct Contents<'v> {
-    pub bytes: &'v [u8],
+    /// The unwrapped value, or else the stored one.
+    pub bytes: Cow<'v, [u8]>,
     decoded: Result<Value, Undecodable>,
     /// Set for a Secret whose contents were not requested.
     pub is_hidden: bool,
 }
 
 impl Contents<'_> {
-    /// Decodes the value of the object `name`.
-    pub fn read<'v>(name: &Name, bytes: &'v [u8], show_secrets: bool) -> Contents<'v> {
-        let decoded = decode(bytes);
+    /// Decodes the `stored` value of the object `name`.
+    pub fn read<'v>(name: &Name, stored: &'v [u8], view: &View) -> Contents<'v> {
+        let unwrapped = view.unwrap_to_show(name, stored);
+        let decoded = match &unwrapped {
+            Ok(bytes) => decode(bytes),
+            Err(cause) => Err(cause.clone().into()),
+        };
+        let bytes = unwrapped.unwrap_or(stored.into());
         let is_secret = match &decoded {
-            Err(Undecodable::Encrypted(_)) => false,
+            Err(Undecodable::Wrapped(cause)) => !matches!(cause, Unreadable::Encrypted(_)),
             _ if name.resource == "secrets" => true,
             Ok(object) => object["kind"] == "Secret",
-            Err(problem) => may_be_secret(bytes, problem),
+            Err(problem) => may_be_secret(&bytes, problem),
         };
-        Contents { bytes, decoded, is_hidden: is_secret && !show_secrets }
+        Contents { bytes, decoded, is_hidden: is_secret && !view.show_secrets }
     }
 
     /// The decoded object, with placeholders for whatever is hidden.
@@ -55,7 +62,7 @@ impl Contents<'_> {
         match &self.decoded {
             Ok(object) => ["apiVersion", "kind"]
                 .map(|field| object[field].as_str().unwrap_or_default().to_owned()),
-            Err(_) => type_names(self.bytes),
+            Err(_) => type_names(&self.bytes),
         }
     }
 
@@ -66,22 +73,22 @@ impl Contents<'_> {
             Ok(object) if self.bytes.starts_with(b"{") && !self.is_hidden => {
                 render::json(&object, &mut |line| emit('+', line));
             }
-            Ok(object) if is_protobuf(self.bytes) => describe_built_in(object.into_owned(), emit),
+            Ok(object) if is_protobuf(&self.bytes) => describe_built_in(object.into_owned(), emit),
             Ok(object) => compare("", None, Some(&object), emit),
             // Corruption can move the contents into any field.
             Err(problem) if self.is_hidden => {
                 emit('+', &format!("(hidden, {size} bytes; {problem})"))
             }
-            Err(Undecodable::Encrypted(provider)) => {
+            Err(Undecodable::Wrapped(Unreadable::Encrypted(provider))) => {
                 emit('+', &format!("(encrypted by {provider}, {size} bytes)"));
             }
             Err(problem) => {
                 if *problem != Undecodable::NotAnObject {
                     emit('+', &format!("({problem})"));
                 }
-                match (decode_without_schema(self.bytes), str::from_utf8(self.bytes)) {
+                match (decode_without_schema(&self.bytes), str::from_utf8(&self.bytes)) {
                     (Some(object), _) => describe_built_in(object, emit),
-                    (None, Ok(text)) if !is_protobuf(self.bytes) => {
+                    (None, Ok(text)) if !is_protobuf(&self.bytes) => {
                         for line in text.lines() {
                             emit('+', line);
                         }
@@ -107,12 +114,12 @@ impl Contents<'_> {
 }
 
 /// The kind of a stored object; empty if unknown. Most encodings tell it without being decoded.
-pub fn kind(name: &Name, bytes: &[u8]) -> String {
-    let [_, kind] = type_names(bytes);
+pub fn kind(name: &Name, stored: &[u8], view: &View) -> String {
+    let [_, kind] = type_names(&view.unwrap_to_show(name, stored).unwrap_or_default());
     if !kind.is_empty() {
         return kind;
     }
-    let [_, kind] = Contents::read(name, bytes, false).type_names();
+    let [_, kind] = Contents::read(name, stored, view).type_names();
     kind
 }
 
@@ -149,15 +156,15 @@ fn may_be_secret(bytes: &[u8], problem: &Undecodable) -> bool {
 
 /// Emits the fields that differ between two values of the object `name`. Either may be missing.
 pub fn difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, emit: Emit<'_>) {
-    let values = values.map(|value| value.map(|bytes| view.plain(name, bytes)));
     if values[0] == values[1] {
         return;
     }
-    let [old, new] = values.each_ref().map(|value| {
-        value
-            .as_deref()
-            .map(|bytes| Contents::read(name, bytes, view.show_secrets).without_field_lists())
-    });
+    let [old, new] =
+        values.map(|value| Some(Contents::read(name, value?, view).without_field_lists()));
+    // Each encryption of the same object differs.
+    if old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| old.bytes == new.bytes) {
+        return;
+    }
     let [old_object, mut new_object] = [&old, &new].map(|side| side.as_ref()?.object().ok());
     if let (
         Some(Contents { decoded: Ok(before), .. }),

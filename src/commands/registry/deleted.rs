@@ -8,7 +8,7 @@ use bramble_core::backup::{At, format_time};
 use bramble_core::host::system_time;
 
 use super::args::Deleted;
-use super::decode::decode;
+use super::decode::Undecodable;
 use super::lifecycle::is_terminating;
 use super::names::{DEFINITIONS, NAMESPACES, Name};
 use super::past::{Backups, DEFAULT_SPAN, Generation, Past, Relation, Scope};
@@ -24,6 +24,8 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     if view.selection.at.is_some() {
         return Err(Exit::bad_args("registry deleted takes --since instead of --at"));
     }
+    view.locate_keys(line);
+    view.locate_carried_keys(line);
     let since = args.since.unwrap_or(At::Time(system_time() - DEFAULT_SPAN));
     let mut past = Past::new(&view, Scope::Objects(has_contents));
     let mut server = view.present(line)?;
@@ -44,6 +46,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
 
     let after = past.announce(if args.since.is_some() { past.settle(since)? } else { since });
     let mut vanished = BTreeMap::new();
+    let mut unreadable = None;
     for (name, writes) in past.versions.objects() {
         let present = || {
             new_cluster
@@ -54,7 +57,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
             && present().is_none()
             && let Some(generation) = past.versions.generations(name).last()
             && generation.gone_by.is_none_or(|gone_by| gone_by > after)
-            && let Some(intact_at) = last_intact_revision(&past, generation)
+            && let Some(intact_at) = last_intact_revision(&past, generation, &mut unreadable)
         {
             vanished.insert((Reverse(generation.gone_by.unwrap_or(i64::MAX)), name), intact_at);
         }
@@ -69,7 +72,12 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
         let time = past.clock.date(gone_by).unwrap_or_else(system_time);
         listing.push(vec![format_time(time), name.to_string(), intact_at.to_string()]);
     }
-    listing.show(&mut out)
+    listing.show(&mut out)?;
+    unreadable.map_or(Ok(()), |problem| {
+        Err(Exit::error(format!(
+            "{problem}, so its deletion may have begun before the listed revision. Run this with sudo beside an API server"
+        )))
+    })
 }
 
 /// Only these resources delete other objects before they go.
@@ -77,9 +85,21 @@ fn has_contents(name: &Name) -> bool {
     [NAMESPACES, DEFINITIONS].contains(&name.resource.as_str())
 }
 
-fn last_intact_revision(past: &Past<'_>, generation: Generation<'_>) -> Option<i64> {
-    let intact = generation.puts.iter().rfind(|put| {
-        !decode(&past.value(generation.name, put)).is_ok_and(|object| is_terminating(&object))
-    });
-    intact.map(|put| put.until)
+/// If that revision rests on a value that cannot be read, `unreadable` gets the cause.
+fn last_intact_revision(
+    past: &Past<'_>,
+    Generation { name, puts, .. }: Generation<'_>,
+    unreadable: &mut Option<String>,
+) -> Option<i64> {
+    for put in puts.iter().rev() {
+        match past.view.decode(name, &past.value(name, put)) {
+            Ok(object) if is_terminating(&object) => continue,
+            Err(Undecodable::Wrapped(cause)) => {
+                *unreadable = Some(format!("{name} is unreadable ({cause})"));
+            }
+            _ => {}
+        }
+        return Some(put.until);
+    }
+    None
 }

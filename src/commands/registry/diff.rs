@@ -21,8 +21,8 @@ use crate::terminal::Exit;
 /// `registry diff FROM [TO]`: shows the changes after `FROM`, up to and including `TO`.
 pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
     let mut out = Output::new(line)?;
-    let mut view = args.view();
-    view.load_keyring(line);
+    let view = args.view();
+    view.locate_keys(line);
     let with_values = args.values && out.format == Format::Simple;
     let need = if matches!(args.to, None | Some(Point::Revision(_))) {
         Need::LaterWrites

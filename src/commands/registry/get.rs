@@ -30,8 +30,7 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
             "{key} not found: it was deleted at revision {deleted_at}; add --deleted to read its last retained revision, {last}"
         )));
     }
-    let value = view.plain(name, &kv.value);
-    let contents = Contents::read(name, &value, view.show_secrets);
+    let contents = Contents::read(name, &kv.value, &view);
     if args.export || args.output.is_some() {
         print_manifest(args, &found, contents, &mut out)?;
     } else if out.format == Format::Simple {
@@ -92,7 +91,7 @@ fn served(found: &FoundObject, contents: Contents<'_>) -> Result<Value, Exit> {
 /// The object as `kubectl apply` accepts it.
 pub fn exported(name: &Name, contents: Contents<'_>) -> Result<Value, Exit> {
     let is_shown = check_is_shown(&contents);
-    let has_schema = is_protobuf(contents.bytes);
+    let has_schema = is_protobuf(&contents.bytes);
     let mut object = decoded(name, contents)?;
     is_shown?;
     let unknown = if has_schema { drop_unknown_fields(&mut object) } else { 0 };

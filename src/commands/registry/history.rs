@@ -1,5 +1,6 @@
 //! `registry history`: prints the changes in each retained revision of an object, and its Events.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -27,8 +28,7 @@ pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
     let found = target.find(&mut source, &view, 0)?;
     let name = &found.name;
     let last = found.response.header.unwrap_or_default().revision;
-    let [_, kind] =
-        Contents::read(name, &found.response.kvs[0].value, view.show_secrets).type_names();
+    let [_, kind] = Contents::read(name, &found.response.kvs[0].value, &view).type_names();
     if let Err(error) = timeline.read_events(&mut source, &view, name, &kind, last) {
         eprintln_lossy!(
             "Warning: cannot read the Events: {}",
@@ -83,11 +83,17 @@ impl Timeline {
         // An Event is in its object's namespace. That of a cluster-scoped object can be in any.
         let slash = if name.namespace.is_empty() { "" } else { "/" };
         let keys = Keys::under(&format!("{}/events/{}{slash}", view.prefix, name.namespace));
+        let mut unreadable = None;
         source.history(&keys, last, &mut |write| {
+            let Some(event) = Name::parse(&write.kv.key, &view.prefix) else { return Ok(()) };
+            let value = view.unwrap_to_show(&event, &write.kv.value).unwrap_or_else(|cause| {
+                unreadable = Some(cause);
+                Cow::default()
+            });
             // Searching is much faster than decoding.
             if !name.name.is_empty()
-                && contains(&write.kv.value, name.name.as_bytes())
-                && let Ok(event) = decode(&write.kv.value)
+                && contains(&value, name.name.as_bytes())
+                && let Ok(event) = decode(&value)
                 && refers_to(&event["involvedObject"], name, kind)
             {
                 let at =
@@ -96,7 +102,7 @@ impl Timeline {
             }
             Ok(())
         })?;
-        Ok(())
+        unreadable.map_or(Ok(()), |cause| Err(Exit::error(cause.to_string())))
     }
 
     fn add_events_before(&mut self, end: i64) {

@@ -2,11 +2,11 @@
 
 use std::sync::LazyLock;
 
+use bramble_core::kube_value::{self, PROTOBUF};
 use memchr::memmem::Finder;
 use serde_json::Value;
 
 use super::decode::wire::{Wire, first_fields, take_field};
-use super::decode::{PROTOBUF, is_encrypted};
 use super::fields::{items, text};
 use super::names::Name;
 
@@ -55,12 +55,13 @@ pub fn is_terminating(object: &Value) -> bool {
 }
 
 /// False if a stored value is certainly not terminating. This is much faster than decoding it.
-pub fn may_be_terminating(value: &[u8]) -> bool {
+pub fn may_be_terminating(stored: &[u8]) -> bool {
     const DELETION_TIMESTAMP_FIELD: u32 = 9;
     static DELETION_TIMESTAMP: LazyLock<Finder<'_>> =
         LazyLock::new(|| Finder::new("deletionTimestamp"));
+    let Ok(value) = kube_value::unwrap(stored, || None) else { return true };
     let Some(envelope) = value.strip_prefix(PROTOBUF) else {
-        return is_encrypted(value) || DELETION_TIMESTAMP.find(value).is_some();
+        return DELETION_TIMESTAMP.find(&value).is_some();
     };
     let Some([_, Some(Wire::Bytes(object)), _]) = first_fields(envelope) else { return true };
     let Some([Some(Wire::Bytes(mut metadata)), ..]) = first_fields(object) else { return true };

@@ -1,17 +1,18 @@
 //! Finds the resource and the object that the user has named.
 
 use bramble_core::pb::etcdserverpb::RangeResponse;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::View;
-use super::decode::decode;
+use super::decode::Undecodable;
 use super::fields::{items, text};
 use super::names::{self, Name};
 use super::source::{Keys, Source};
 use crate::terminal::Exit;
 
 /// Returns the key prefix of the resource that kubectl would find for `word`.
-pub fn resource_path(source: &mut Source, word: &str, prefix: &str) -> Result<String, Exit> {
+pub fn resource_path(source: &mut Source, word: &str, view: &View) -> Result<String, Exit> {
+    let prefix = &view.prefix;
     let word = word.to_lowercase();
     if let Some(resource) = names::built_in(&word) {
         return Ok(names::path(resource, prefix));
@@ -24,16 +25,25 @@ pub fn resource_path(source: &mut Source, word: &str, prefix: &str) -> Result<St
     let definitions =
         Keys::under(&names::path("customresourcedefinitions", prefix)).of_large_values();
     let mut found = Vec::new();
+    let mut unreadable = None;
     // A user who may not read the definitions can still use the guess.
     _ = source.list(&definitions, 0, &mut |write| {
-        found.extend(
-            decode(&write.kv.value)
-                .ok()
-                .and_then(|definition| defined_as(&definition["spec"], &word)),
-        );
+        let Some(name) = Name::parse(&write.kv.key, prefix) else { return Ok(()) };
+        let spec = match view.decode(&name, &write.kv.value) {
+            Err(Undecodable::Wrapped(cause)) => {
+                unreadable = Some(format!("{name} is unreadable ({cause})"));
+                let (plural, group) = name.name.split_once('.').unwrap_or_default();
+                json!({"group": group, "names": {"plural": plural}})
+            }
+            definition => definition.unwrap_or_default()["spec"].clone(),
+        };
+        found.extend(defined_as(&spec, &word));
         Ok(())
     });
     match &found[..] {
+        [] if let Some(problem) = &unreadable => Err(Exit::error(format!(
+            "cannot look up the resource {word}, because {problem}. Name it as PLURAL.GROUP"
+        ))),
         [] => Ok(guess),
         [resource] => Ok(names::path(resource, prefix)),
         _ => Err(Exit::bad_args(format!(

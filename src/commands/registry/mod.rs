@@ -13,11 +13,10 @@
 //! | [`changes`] | Sum the writes of each object, or compare two stores |
 //! | [`names`], [`lookup`] | Map kubectl's names to keys |
 //! | [`schema`], [`decode`], [`render`] | Decode a value by the Kubernetes schemas, and print it as JSON or YAML |
-//! | [`api_server`] | Find the API server's encryption keys |
+//! | [`unwrap`] | Decrypt and inflate a value |
 //! | [`contents`], [`fields`] | Hide Secrets; list and compare fields |
 //! | [`export`] | Prepare an object for `kubectl apply` |
 
-mod api_server;
 mod args;
 mod changes;
 mod contents;
@@ -39,25 +38,24 @@ mod schema;
 mod server;
 mod source;
 mod undo;
+mod unwrap;
 
-use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bramble_core::backup::{Destination, Identities, Selection, read_headers};
+use bramble_core::backup::{Destination, Identities, Selection};
 
 use crate::board::model::k3s::keyring::Keyring;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::native::Run;
 use crate::frontend::output::Output;
-use crate::frontend::saved_state::{Named, destination, print_warnings, read_identities};
+use crate::frontend::saved_state::{Named, print_warnings, read_identities};
 use crate::frontend::session;
 use crate::terminal::Exit;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
-use decode::encryption_provider;
 use names::Name;
 use replay::Until;
 use source::{Keys, Source};
@@ -96,8 +94,10 @@ struct View {
     identity_files: Vec<String>,
     /// Their keys, once read. A pipe can be read only once, and `diff` opens two backups.
     identities: OnceCell<Identities>,
-    /// The keys of this machine's API server, if Secrets are to be shown.
-    keyring: Option<Keyring>,
+    /// The keys of this machine's API server. `None` if its configuration is unknown.
+    keyring: RefCell<Option<Keyring>>,
+    /// The store's endpoints, while those keys have yet to be read.
+    key_endpoints: Cell<Option<Vec<String>>>,
     /// The keys that the opened backups carry.
     carried_keys: RefCell<Keyring>,
     /// The scheduled backups whose keys have yet to be added to those.
@@ -113,43 +113,12 @@ impl View {
 
     /// Opens the store, and narrows the view to `resource`.
     fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<Source, Exit> {
-        self.load_keyring(line);
+        self.locate_keys(line);
         let mut source = self.open_source(line)?;
         if let Some(resource) = resource {
-            self.path = lookup::resource_path(&mut source, resource, &self.prefix)?;
+            self.path = lookup::resource_path(&mut source, resource, self)?;
         }
         Ok(source)
-    }
-
-    fn load_keyring(&mut self, line: &CommandLine) {
-        if self.show_secrets {
-            self.keyring = api_server::keyring(&line.list("endpoints"));
-            self.key_backups.set(destination(self.backup.as_deref(), line).ok());
-        }
-    }
-
-    /// The value of the object `name`, decrypted if that is wanted and possible.
-    fn plain<'v>(&self, name: &Name, value: &'v [u8]) -> Cow<'v, [u8]> {
-        let opened = self.show_secrets.then(|| self.decrypt(self.keyring.as_ref(), name, value));
-        opened.flatten().map_or(value.into(), Cow::Owned)
-    }
-
-    /// Opens `value` with one of the `present` keys, or else with one that a backup carries. Only
-    /// the first value that needs it makes this read the destination.
-    fn decrypt(&self, present: Option<&Keyring>, name: &Name, value: &[u8]) -> Option<Vec<u8>> {
-        encryption_provider(value).filter(|provider| !provider.starts_with("kms:"))?;
-        let open = |keyring: &Keyring| keyring.open(&name.key(&self.prefix), value);
-        present.and_then(open).or_else(|| open(&self.carried_keys.borrow())).or_else(|| {
-            let backups = self.key_backups.take()?;
-            let mut carried = self.carried_keys.borrow_mut();
-            for full in backups.backups().unwrap_or_default() {
-                match read_headers(&backups, &full, self.identities().ok()?) {
-                    Ok(headers) => carried.add_carried(&headers.attachments),
-                    Err(fault) => print_warnings(&[fault.to_string()]),
-                }
-            }
-            open(&carried)
-        })
     }
 
     /// Whether the flags name a saved state instead of a server.
@@ -264,7 +233,7 @@ fn objects(view: &View, source: &mut Source) -> Result<Listing, Exit> {
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         let kv = write.kv;
         if let Some(name) = view.name(&kv.key) {
-            let kind = contents::kind(&name, &kv.value);
+            let kind = contents::kind(&name, &kv.value, view);
             let numbers = [kv.mod_revision, kv.version, kv.value.len() as i64]
                 .map(|number| number.to_string());
             listing.push([name.namespace, name.name, kind].into_iter().chain(numbers).collect());

@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 
 use super::args::Export;
 use super::contents::Contents;
-use super::decode::decode;
+use super::decode::Undecodable;
 use super::export::{is_left_out, rank, unbind_claim};
 use super::fields::text;
 use super::get::{check_is_shown, decoded, exported};
@@ -133,8 +133,10 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
         present => present.transpose()?.flatten(),
     };
     let is_same_cluster = match &mut present {
-        Some(server) => cluster_uid(server, &view)? == cluster_uid(&mut source, &view)?,
-        None => false,
+        Some(server) if !inventory.needed.is_empty() => {
+            cluster_uid(server, &view)? == cluster_uid(&mut source, &view)?
+        }
+        _ => false,
     };
     let mut exporter = Exporter {
         view: &view,
@@ -176,12 +178,14 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
 impl<'a> Exporter<'a> {
     /// Returns `None` for a shared object that needs no change, or that cannot return.
     fn manifest(&mut self, name: &'a Name, value: &[u8]) -> Result<Option<Value>, Exit> {
-        let value = self.view.plain(name, value);
-        let contents = Contents::read(name, &value, self.view.show_secrets);
+        let contents = Contents::read(name, value, self.view);
         let current = self.current(name)?;
-        let now = current
-            .as_ref()
-            .and_then(|current| decode(&self.view.plain(name, &current.value)).ok());
+        let now = match &current {
+            Some(kv) if name.resource == VOLUMES => Some(object_to_compare(name, kv, self.view)?),
+            // An unreadable one counts as changed.
+            Some(kv) => Some(self.view.decode(name, &kv.value).unwrap_or_default()),
+            None => None,
+        };
         let then = contents.object().unwrap_or_default();
         self.notes.extend(note(name, self.present.is_some(), current.is_some()));
         let is_lost = || {
@@ -193,7 +197,7 @@ impl<'a> Exporter<'a> {
             return Ok(None);
         }
         if let (DEFINITIONS | VOLUMES, Some(current)) = (name.resource.as_str(), &current) {
-            return rebound(name, current, &self.view.namespace);
+            return rebound(name, current, self.view);
         }
         let has_lost_volume = name.resource == CLAIMS
             && self.lost_volumes.contains(text(&then["spec"]["volumeName"]));
@@ -295,8 +299,7 @@ impl Inventory {
 
     /// Adds one of the namespace's own objects.
     fn add(&mut self, name: Name, stored: Stored, value: &[u8], view: &View) -> Result<(), Exit> {
-        let value = view.plain(&name, value);
-        let contents = Contents::read(&name, &value, view.show_secrets);
+        let contents = Contents::read(&name, value, view);
         check_is_shown(&contents)?;
         match decoded(&name, contents) {
             Err(exit) => self.problems.push(exit.text),
@@ -346,14 +349,14 @@ impl Inventory {
 
 /// The manifest that lets a retained volume bind to its restored claim. `None` for a shared object
 /// that needs no change.
-fn rebound(name: &Name, current: &KeyValue, namespace: &str) -> Result<Option<Value>, Exit> {
+fn rebound(name: &Name, current: &KeyValue, view: &View) -> Result<Option<Value>, Exit> {
     let awaits_claim = |volume: Value| {
-        volume["spec"]["claimRef"]["namespace"] == namespace && is_released(&volume)
+        volume["spec"]["claimRef"]["namespace"] == view.namespace && is_released(&volume)
     };
-    if name.resource != VOLUMES || !decode(&current.value).is_ok_and(awaits_claim) {
+    if name.resource != VOLUMES || !view.decode(name, &current.value).is_ok_and(awaits_claim) {
         return Ok(None);
     }
-    let mut volume = exported(name, Contents::read(name, &current.value, false))?;
+    let mut volume = exported(name, Contents::read(name, &current.value, view))?;
     // A null removes the old claim's UID. The version makes a second `apply` of this manifest fail,
     // which would unbind the new claim.
     let changes = [
@@ -369,10 +372,21 @@ fn rebound(name: &Name, current: &KeyValue, namespace: &str) -> Result<Option<Va
 }
 
 fn cluster_uid(source: &mut Source, view: &View) -> Result<Option<Value>, Exit> {
-    let namespace = source.get(&system_namespace().key(&view.prefix), 0)?.kvs.pop();
-    Ok(namespace
-        .and_then(|kv| decode(&kv.value).ok())
-        .map(|namespace| namespace["metadata"]["uid"].clone()))
+    let name = system_namespace();
+    let Some(kv) = source.get(&name.key(&view.prefix), 0)?.kvs.pop() else { return Ok(None) };
+    Ok(Some(object_to_compare(&name, &kv, view)?["metadata"]["uid"].clone()))
+}
+
+/// The object in `kv`, or null for a value that is none. Fails for an unreadable one, on which the
+/// fate of a volume depends.
+fn object_to_compare(name: &Name, kv: &KeyValue, view: &View) -> Result<Value, Exit> {
+    match view.decode(name, &kv.value) {
+        Err(Undecodable::Wrapped(cause)) => Err(Exit::error(format!(
+            "cannot compare the backup with the running store, because {name} is unreadable ({cause}). \
+             Run this with sudo beside an API server, or name only --backup"
+        ))),
+        decoded => Ok(decoded.unwrap_or_default()),
+    }
 }
 
 /// The advice that an object calls for. `is_compared` says whether it is known if the object still

@@ -1,5 +1,5 @@
-//! Reads the few fields of Kubernetes's objects that the server itself uses. An encrypted or
-//! malformed object is ignored.
+//! Reads the few fields of Kubernetes's objects that the server itself uses. The server has no keys,
+//! so the facts in an encrypted or malformed object stay unknown.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use serde::de::IgnoredAny;
 
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
+use crate::kube_value::{self, PROTOBUF};
 use crate::mvcc::{RowFields, Store, StoreSnapshot};
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
@@ -270,10 +271,12 @@ impl Cleanup {
     }
 }
 
-fn is_being_deleted(value: &[u8]) -> bool {
-    match decode_object::<Object>(value) {
+/// A full store refuses an unreadable value, because it may be any update.
+fn is_being_deleted(stored: &[u8]) -> bool {
+    let Ok(value) = kube_value::unwrap(stored, || None) else { return false };
+    match decode_object::<Object>(&value) {
         Some(object) => object.metadata.deletion_timestamp.is_some(),
-        None => serde_json::from_slice::<CustomObject>(value)
+        None => serde_json::from_slice::<CustomObject>(&value)
             .is_ok_and(|object| object.metadata.deletion_timestamp.is_some()),
     }
 }
@@ -361,9 +364,10 @@ pub(super) fn cluster_uid(store: &Store) -> Result<Option<String>, Fault> {
     })
 }
 
-/// Decodes an object that Kubernetes has stored as protobuf. `M` declares the needed fields.
-pub fn decode_object<M: Message + Default>(value: &[u8]) -> Option<M> {
-    M::decode(Envelope::decode(value.strip_prefix(b"k8s\0")?).ok()?.raw).ok()
+/// Decodes an object that Kubernetes has stored as protobuf, without encryption. `M` declares the needed fields.
+pub fn decode_object<M: Message + Default>(stored: &[u8]) -> Option<M> {
+    let value = kube_value::unwrap(stored, || None).ok()?;
+    M::decode(Envelope::decode(value.strip_prefix(PROTOBUF)?).ok()?.raw).ok()
 }
 
 /// The greatest result of `read` for the keys under `prefix`.
@@ -391,6 +395,18 @@ fn max_under<T: Ord>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compressed_objects_are_read() {
+        let pod =
+            include_bytes!("../../../tests/compat/fixtures/kubernetes-1.38-values/pod.compressed");
+        let volume = include_bytes!(
+            "../../../tests/compat/fixtures/kubernetes-1.38-values/volume.compressed"
+        );
+        assert!(is_being_deleted(pod));
+        assert!(!is_being_deleted(volume));
+        assert_eq!(decode_object::<Namespace>(volume).unwrap().metadata.uid, "volume");
+    }
 
     #[test]
     fn bootstrap_key_depends_only_on_the_password() {

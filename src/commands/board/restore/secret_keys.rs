@@ -68,7 +68,8 @@ pub fn choose(
 /// The keys of the values that an API server with this `configuration` cannot read.
 fn find_unreadable(backup: &Backup, configuration: &[u8]) -> Result<BTreeSet<String>> {
     let keyring = Keyring::parse(&text_file::decode(configuration)).unwrap_or_default();
-    let reads_plain_secrets = keyring.providers("secrets", "").contains(&IDENTITY);
+    let reads_plain_secrets =
+        keyring.keys_for("secrets", "").iter().any(|key| key.provider == IDENTITY);
     let is_unreadable = |key: &str, value: &[u8]| {
         let is_plain_secret =
             key.starts_with("/registry/secrets/") && keyring.provider_of(value).is_none();

@@ -16,15 +16,9 @@ pub(super) mod wire;
 
 use std::fmt;
 
+use bramble_core::kube_value::{self, CBOR, PROTOBUF, Unreadable};
 use serde::Deserialize;
 use serde_json::Value;
-
-/// The magic prefix of a protobuf value.
-pub const PROTOBUF: &[u8] = b"k8s\0";
-/// The prefix of a value that is encrypted at rest.
-const ENCRYPTED: &[u8] = b"k8s:enc:";
-/// The self-described CBOR tag (RFC 8949, section 3.4.6).
-const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 /// The deepest nesting of objects and lists. It bounds the recursion of all code that walks a
 /// decoded value.
@@ -41,8 +35,8 @@ const OBJECT_BYTES: usize = 640;
 /// Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Undecodable {
-    /// The value is encrypted at rest, by the given provider and key, such as `aescbc:v1:key1`.
-    Encrypted(String),
+    /// The value stays encrypted or compressed.
+    Wrapped(Unreadable),
     /// The value is corrupt in the given way.
     Malformed(String),
     /// The value is nested too deeply.
@@ -56,9 +50,7 @@ pub enum Undecodable {
 impl fmt::Display for Undecodable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Undecodable::Encrypted(provider) => {
-                write!(f, "the value is encrypted by {}", provider.escape_debug())
-            }
+            Undecodable::Wrapped(cause) => cause.fmt(f),
             Undecodable::Malformed(cause) => write!(f, "the value is malformed: {cause}"),
             Undecodable::TooDeep => {
                 write!(f, "the value is nested more than {MAX_DEPTH} levels deep")
@@ -73,14 +65,20 @@ impl fmt::Display for Undecodable {
     }
 }
 
+impl From<Unreadable> for Undecodable {
+    fn from(cause: Unreadable) -> Undecodable {
+        Undecodable::Wrapped(cause)
+    }
+}
+
 type Result<T> = std::result::Result<T, Undecodable>;
 
 fn malformed(cause: &str) -> Undecodable {
     Undecodable::Malformed(cause.to_owned())
 }
 
-/// Decodes a stored value into a JSON object. A protobuf field that the schema lacks is named by
-/// its number: `#7`.
+/// Decodes a stored value without encryption into a JSON object. A protobuf field that the schema
+/// lacks is named by its number: `#7`.
 ///
 /// The result has no `metadata.resourceVersion`: the API server takes that from the key's revision.
 pub fn decode(value: &[u8]) -> Result<Value> {
@@ -93,9 +91,7 @@ pub fn decode_briefly(value: &[u8]) -> Result<Value> {
 }
 
 fn decode_with(value: &[u8], mut decoder: Decoder) -> Result<Value> {
-    if let Some(provider) = encryption_provider(value) {
-        return Err(Undecodable::Encrypted(provider));
-    }
+    let value = &*kube_value::unwrap(value, || None)?;
     let mut object = match value.strip_prefix(PROTOBUF) {
         Some(envelope) => decoder.protobuf(envelope)?,
         None if value.starts_with(CBOR) || value.trim_ascii_start().starts_with(b"{") => {
@@ -115,7 +111,7 @@ pub fn decode_without_schema(value: &[u8]) -> Option<Value> {
     Decoder::new().any_kind(message).ok().map(Value::Object)
 }
 
-/// Returns the API version and the kind of a value that [`decode`] refuses; empty if unknown.
+/// Returns the API version and the kind of an unwrapped value that [`decode`] refuses; empty if unknown.
 pub fn type_names(value: &[u8]) -> [String; 2] {
     #[derive(Default, Deserialize)]
     #[serde(default, rename_all = "camelCase")]
@@ -142,31 +138,7 @@ fn default_claim_phase(object: &mut Value) {
     }
 }
 
-/// Returns the provider, its version and the key name of an encrypted value, such as
-/// `aescbc:v1:key1`.
-///
-/// A name may have colons, so only the API server's configuration tells for certain where it ends.
-/// k3s ends its names with a time.
-pub fn encryption_provider(value: &[u8]) -> Option<String> {
-    let parts = Vec::from_iter(value.strip_prefix(ENCRYPTED)?.splitn(7, |byte| *byte == b':'));
-    let joined =
-        |count| Some(String::from_utf8_lossy(&parts.get(..count)?.join(&b':')).into_owned());
-    let ends_with_time = |name: &String| {
-        name.match_indices('-').any(|(at, _)| name[at + 1..].parse::<jiff::Timestamp>().is_ok())
-    };
-    [6, 5]
-        .into_iter()
-        .filter_map(joined)
-        .find(ends_with_time)
-        .or_else(|| joined(parts.len().min(3)))
-}
-
-/// Returns whether a stored value is encrypted at rest.
-pub fn is_encrypted(value: &[u8]) -> bool {
-    value.starts_with(ENCRYPTED)
-}
-
-/// Returns whether a stored value is protobuf. In other encodings, `#7` is an ordinary name.
+/// Returns whether an unwrapped value is protobuf. In other encodings, `#7` is an ordinary name.
 pub fn is_protobuf(value: &[u8]) -> bool {
     value.starts_with(PROTOBUF)
 }

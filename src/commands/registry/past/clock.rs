@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use bramble_core::backup::{At, Located, locate};
 use bramble_core::host::system_time;
 
-use super::super::decode::decode;
+use super::super::View;
 use super::super::fields::time;
 use super::super::names::Name;
 
@@ -28,12 +28,12 @@ impl Clock {
 
     /// Adds the time in a write, if it has one. These Leases are renewed every 10 and every 2
     /// seconds.
-    pub fn add_write(&mut self, name: &Name, revision: i64, value: &[u8]) {
+    pub fn add_write(&mut self, view: &View, name: &Name, revision: i64, value: &[u8]) {
         let is_system_lease = name.resource == "leases" && name.namespace == "kube-system";
         if is_system_lease
             && (name.name.starts_with("apiserver-") || name.name == "kube-controller-manager")
             && let Some(renewed) =
-                decode(value).ok().and_then(|lease| time(&lease["spec"]["renewTime"]))
+                view.decode(name, value).ok().and_then(|lease| time(&lease["spec"]["renewTime"]))
         {
             self.add(revision, renewed);
         }

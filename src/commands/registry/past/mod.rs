@@ -37,9 +37,10 @@ use std::time::Duration;
 use bramble_core::backup::{At, Chain, Located, OpenError, Origin, format_time};
 use bramble_core::error::Fault;
 use bramble_core::host::system_time;
+use serde_json::Value;
 
 use super::View;
-use super::decode::decode;
+use super::decode::Undecodable;
 use super::fields::text;
 use super::names::{self, NAMESPACES, Name, system_namespace};
 use super::replay::Until;
@@ -76,6 +77,8 @@ pub struct Past<'v> {
     ephemeral_spans: Vec<RangeInclusive<i64>>,
     /// The UID of the [`system_namespace`] in the first source that has it.
     cluster_uid: Option<String>,
+    /// The create revision of `kube-system`, which stands in for a UID that cannot be read.
+    cluster_created: Option<i64>,
     /// Two sources disagree about that, or about a write.
     has_conflict: bool,
 }
@@ -124,6 +127,7 @@ impl<'v> Past<'v> {
             server_revision: 0,
             ephemeral_spans: Vec::new(),
             cluster_uid: None,
+            cluster_created: None,
             has_conflict: false,
         }
     }
@@ -253,7 +257,7 @@ impl<'v> Past<'v> {
 
     fn relation(&self) -> Relation {
         let lacks_cluster =
-            self.cluster_uid.is_some() && self.versions.current(&system_namespace()).is_none();
+            self.cluster_created.is_some() && self.versions.current(&system_namespace()).is_none();
         let is_ahead = self.versions.end() > self.server_revision;
         if self.has_conflict || lacks_cluster || is_ahead {
             Relation::OtherStore
@@ -362,10 +366,26 @@ impl<'v> Past<'v> {
         })?)
     }
 
+    /// Compares a value of the `namespace` `kube-system` with those so far. Kubernetes never
+    /// creates it again.
+    fn note_cluster(&mut self, namespace: Result<Value, Undecodable>, created: i64) {
+        match namespace {
+            Ok(namespace) => {
+                let uid = text(&namespace["metadata"]["uid"]);
+                self.has_conflict |= self.cluster_uid.get_or_insert_with(|| uid.to_owned()) != uid;
+                self.cluster_created.get_or_insert(created);
+            }
+            Err(Undecodable::Wrapped(_)) => {
+                self.has_conflict |= *self.cluster_created.get_or_insert(created) != created;
+            }
+            Err(_) => {}
+        }
+    }
+
     fn add(&mut self, row: &Row<'_>) -> Result<(), Fault> {
         let Row { key, revision, created, value, successor, is_on_server } = *row;
         let Some(name) = Name::parse(key, &self.view.prefix) else { return Ok(()) };
-        self.clock.add_write(&name, revision, value);
+        self.clock.add_write(self.view, &name, revision, value);
         let (value, is_copied) = match self.scope {
             Scope::DatesUpTo(_) => return Ok(()),
             Scope::Objects(needs_value) => (if needs_value(&name) { value } else { &[] }, true),
@@ -377,12 +397,8 @@ impl<'v> Past<'v> {
         if name.is_ephemeral() || name.key(&self.view.prefix).as_bytes() != key {
             return Ok(());
         }
-        if name.resource == NAMESPACES
-            && name == system_namespace()
-            && let Ok(namespace) = decode(row.value)
-        {
-            let uid = text(&namespace["metadata"]["uid"]);
-            self.has_conflict |= self.cluster_uid.get_or_insert_with(|| uid.to_owned()) != uid;
+        if name.resource == NAMESPACES && name == system_namespace() {
+            self.note_cluster(self.view.decode(&name, row.value), created);
         }
         let slot = Slot::of(value);
         let checksum = slot.checksum;

@@ -11,8 +11,8 @@ use bramble_core::backup::{scratch_dir, scratch_file};
 use bramble_core::error::Fault;
 use bramble_core::go::format_bytes;
 use bramble_core::host::crc32c::crc32c;
+use bramble_core::kube_value::is_encrypted;
 
-use super::super::decode::is_encrypted;
 use super::super::lifecycle::may_be_terminating;
 
 /// A file beyond this size leaves as much space free, because the store may be on the same disk.

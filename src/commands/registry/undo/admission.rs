@@ -113,7 +113,8 @@ pub struct UndoCandidate<'c> {
     pub put: &'c Version,
     /// The value to write instead of the stored one.
     pub edited: Option<Vec<u8>>,
-    /// The stored value under the API server's present key, if its own has been retired.
+    /// The stored value without its compression, and under the API server's present key if its own
+    /// has been retired.
     pub resealed: Option<Vec<u8>>,
     pub needs: Vec<(&'c Name, Need)>,
     pub addresses: Vec<Address>,
@@ -135,6 +136,16 @@ impl<'c> UndoCandidate<'c> {
             is_opaque: false,
             is_removal: false,
         }
+    }
+
+    /// The value to write, unless that is the stored one.
+    pub fn changed(&self) -> Option<&Vec<u8>> {
+        self.edited.as_ref().or(self.resealed.as_ref())
+    }
+
+    /// The size of the value to write.
+    pub fn bytes(&self) -> u32 {
+        self.changed().map_or(self.put.value.bytes, |value| value.len() as u32)
     }
 }
 
@@ -233,7 +244,8 @@ impl<'a, 'c> Admission<'a, 'c> {
             _ => None,
         };
         let stored = candidate.resealed.as_ref().unwrap_or(&bytes);
-        candidate.edited = edited.map(|object| encode(object, stored)).transpose()?;
+        candidate.edited =
+            edited.map(|object| encode(self.cluster, name, object, stored)).transpose()?;
         Ok(candidate)
     }
 

@@ -83,7 +83,7 @@ impl UndoCommand<'_> {
         }
         let Some(found) = found else {
             if let Some(ignored) = mistakes::ignored(&self.cluster, query) {
-                return Err(report::never_returns(ignored, past.view));
+                return Err(report::never_returns(ignored, &self.cluster));
             }
             let cause = format!(
                 "found no such deletion{when}, in the changes since {}",

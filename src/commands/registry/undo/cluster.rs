@@ -2,18 +2,15 @@
 
 use serde_json::Value;
 
-use super::super::decode::{decode, decode_briefly};
+use super::super::decode::decode_briefly;
 use super::super::fields::text;
 use super::super::lifecycle::is_terminating;
 use super::super::names::Name;
 use super::super::past::{Past, Version};
-use crate::board::model::k3s::keyring::Keyring;
 
 /// The facts on which an undo decides.
 pub struct Cluster<'v> {
     pub past: Past<'v>,
-    /// `None` if the API server's configuration is unknown.
-    pub keyring: Option<Keyring>,
 }
 
 impl Cluster<'_> {
@@ -23,17 +20,14 @@ impl Cluster<'_> {
 
     /// The object that `put` has written. It is null if it cannot be decoded or decrypted.
     pub fn object(&self, name: &Name, put: &Version) -> Value {
-        decode(&self.plain(name, self.bytes(name, put))).unwrap_or_default()
+        self.past.view.decode(name, &self.bytes(name, put)).unwrap_or_default()
     }
 
     /// The same, perhaps without its managed fields. It is for decisions, and is never written.
     pub fn outline(&self, name: &Name, put: &Version) -> Value {
-        decode_briefly(&self.plain(name, self.bytes(name, put))).unwrap_or_default()
-    }
-
-    /// Decrypts a stored `value` if that is possible.
-    pub fn plain(&self, name: &Name, value: Vec<u8>) -> Vec<u8> {
-        self.past.view.decrypt(self.keyring.as_ref(), name, &value).unwrap_or(value)
+        let stored = self.bytes(name, put);
+        decode_briefly(&self.past.view.unwrap(name, &stored).unwrap_or_default())
+            .unwrap_or_default()
     }
 
     pub fn exists(&self, name: &Name) -> bool {

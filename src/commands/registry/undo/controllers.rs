@@ -12,13 +12,15 @@ use std::time::Duration;
 use bramble_core::host::system_time;
 use serde_json::Value;
 
-use super::super::decode::decode;
+use super::super::View;
+use super::super::decode::Undecodable;
 use super::super::fields::time;
 use super::super::names::{self, Name, PREFIX};
 use super::super::source::{Keys, Source};
 use super::election;
-use super::formats::encode;
+use super::formats::encode_at;
 use crate::board::k3s::pause::LocalServer;
+use crate::board::model::k3s::keyring::Key;
 use crate::terminal::Result;
 
 /// An API server renews its Lease every 10 seconds.
@@ -41,7 +43,7 @@ pub enum ControllerRestart {
 }
 
 /// The facts about the control plane.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub struct ControlPlane {
     /// The number of running API servers.
     api_servers: usize,
@@ -51,13 +53,16 @@ pub struct ControlPlane {
     k3s: Option<LocalServer>,
     /// Whether an undo was interrupted while the controller manager may have been stopped.
     pub is_interrupted: bool,
-    /// Whether the API server stores its Leases unencrypted.
-    pub has_plain_leases: bool,
+    /// The key with which the API server has last written a Lease, if it can be used here.
+    pub lease_key: Option<Key>,
 }
 
 impl ControlPlane {
-    /// Reads the Leases below `prefix`, and inspects this board's k3s.
-    pub fn survey(source: &mut Source, prefix: &str) -> Result<ControlPlane> {
+    /// Reads the Leases, and inspects this board's k3s.
+    pub fn survey(source: &mut Source, view: &View) -> Result<ControlPlane> {
+        let prefix = &view.prefix;
+        let keyring = view.keyring.borrow().clone().unwrap_or_default();
+        let mut has_unreadable_lease = false;
         let mut plane = ControlPlane::default();
         let mut api_server_renewal = None;
         let mut election = Value::Null;
@@ -65,15 +70,20 @@ impl ControlPlane {
             &Keys::under(&format!("{}kube-system/", names::path("leases", prefix))),
             0,
             &mut |write| {
-                let Some((name, lease)) =
-                    Name::parse(&write.kv.key, prefix).zip(decode(&write.kv.value).ok())
-                else {
-                    return Ok(());
-                };
+                let Some(name) = Name::parse(&write.kv.key, prefix) else { return Ok(()) };
+                let path = name.key(prefix);
+                let stored = &write.kv.value;
+                let decoded = view.decode(&name, stored);
                 if name.name.starts_with("apiserver-") {
-                    api_server_renewal = api_server_renewal.max(time(&lease["spec"]["renewTime"]));
+                    has_unreadable_lease |= matches!(decoded, Err(Undecodable::Wrapped(_)));
+                    let renewal = time(&decoded.unwrap_or_default()["spec"]["renewTime"]);
+                    if renewal > api_server_renewal {
+                        api_server_renewal = renewal;
+                        plane.lease_key = keyring.key_of(&path, stored);
+                    }
                 } else if name == election::lease_name()
-                    && encode(lease.clone(), &write.kv.value).is_ok()
+                    && let Ok(lease) = decoded
+                    && encode_at(&keyring, &path, lease.clone(), stored).is_ok()
                 {
                     election = lease;
                 }
@@ -85,10 +95,11 @@ impl ControlPlane {
             Ok(())
         })?;
         // An API server without an endpoint reconciler has no such key.
-        if api_server_renewal > system_time().checked_sub(MAX_API_SERVER_LEASE_AGE) {
+        if has_unreadable_lease
+            || api_server_renewal > system_time().checked_sub(MAX_API_SERVER_LEASE_AGE)
+        {
             plane.api_servers = plane.api_servers.max(1);
         }
-        plane.has_plain_leases = api_server_renewal.is_some();
         // This machine's clock may differ from the cluster's.
         let now = api_server_renewal.unwrap_or_else(system_time);
         if time(&election["spec"]["renewTime"]) > now.checked_sub(MAX_ELECTION_LEASE_AGE) {
@@ -146,7 +157,7 @@ mod tests {
             (0, Some(time), None, false, AlreadyStopped),
         ] {
             let plane =
-                ControlPlane { api_servers, election, k3s, is_interrupted, has_plain_leases: true };
+                ControlPlane { api_servers, election, k3s, is_interrupted, lease_key: None };
             assert_eq!(plane.restart(), expected, "{api_servers} {election:?} {k3s:?}");
         }
     }

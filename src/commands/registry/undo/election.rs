@@ -31,11 +31,13 @@ use bramble_core::logging::timestamp;
 use bramble_core::pb::etcdserverpb::RangeRequest;
 use serde_json::Value;
 
+use super::super::View;
 use super::super::decode::decode;
 use super::super::fields::text;
 use super::super::names::Name;
-use super::formats::encode;
+use super::formats::encode_at;
 use super::write::{MIN_TIMEOUT, guarded_put, has_revision, unique_name};
+use crate::board::model::k3s::keyring::Keyring;
 use crate::client::Client;
 use crate::terminal::{Exit, Result, failure};
 
@@ -89,9 +91,10 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Takes the Lease below `prefix` from any holder. `client` serves only the renewals.
-    pub fn take(client: Client, prefix: &str) -> Result<Leadership> {
-        let mut lease = Lease { client, key: lease_name().key(prefix) };
+    /// Takes the Lease from any holder. `client` serves only the renewals.
+    pub fn take(client: Client, view: &View) -> Result<Leadership> {
+        let keyring = view.keyring.borrow().clone().unwrap_or_default();
+        let mut lease = Lease { client, key: lease_name().key(&view.prefix), keyring };
         let unusable = || failure(format!("{} is missing or unusable", lease_name()));
         let claim = |object: &Value| {
             let seconds = leaders_seconds(object)?;
@@ -132,6 +135,7 @@ impl Drop for Leadership {
 struct Lease {
     client: Client,
     key: String,
+    keyring: Keyring,
 }
 
 impl Lease {
@@ -161,13 +165,15 @@ impl Lease {
             let read = RangeRequest { key: self.key.clone().into(), ..RangeRequest::default() };
             let stored =
                 self.client.call_blocking(&read, Some(MIN_TIMEOUT))?.kvs.pop().unwrap_or_default();
-            let mut lease = decode(&stored.value).unwrap_or_default();
+            let encoded = self.keyring.unwrap(&self.key, &stored.value).unwrap_or_default();
+            let mut lease = decode(&encoded).unwrap_or_default();
             let Some((holder, seconds)) = decide(&lease) else { return Ok(None) };
             lease["spec"]["holderIdentity"] = holder.into();
             lease["spec"]["leaseDurationSeconds"] = seconds.into();
             // The API server reads only this precision.
             lease["spec"]["renewTime"] = timestamp(system_time(), 6).into();
-            let value = encode(lease.clone(), &stored.value).map_err(Exit::error)?;
+            let value = encode_at(&self.keyring, &self.key, lease.clone(), &stored.value)
+                .map_err(Exit::error)?;
             let write =
                 guarded_put(vec![has_revision(&self.key, stored.mod_revision)], &self.key, value);
             if self.client.call_blocking(&write, Some(MIN_TIMEOUT))?.succeeded {

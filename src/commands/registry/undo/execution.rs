@@ -20,6 +20,7 @@ use super::probe::CollectorProbe;
 use super::write::write;
 use super::{UndoCommand, files, plan, report, server};
 use crate::board::k3s::pause;
+use crate::board::model::k3s::keyring::Key;
 use crate::terminal::progress::{StatusLine, with_elapsed};
 use crate::terminal::{Result, failure, print_lines};
 
@@ -94,7 +95,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                 self.write_undisturbed()?;
             } else {
                 self.write_while_stopped(restart)?;
-                self.observe(limit, restart.is_some() && plane.has_plain_leases)?;
+                self.observe(limit, restart.and(plane.lease_key.as_ref()))?;
             }
             self.return_policies()
         };
@@ -203,7 +204,7 @@ impl<'e, 'a> Execution<'e, 'a> {
 
     fn write_as_leader(&mut self) -> Result<()> {
         let client = server(&mut self.command.source).session.client.sibling(0);
-        let leadership = Leadership::take(client, &self.command.cluster.past.view.prefix)?;
+        let leadership = Leadership::take(client, self.command.cluster.past.view)?;
         while !leadership.is_exclusive()? {
             sleep(POLL_INTERVAL);
             // A pass that has begun goes on deleting.
@@ -220,12 +221,13 @@ impl<'e, 'a> Execution<'e, 'a> {
     }
 
     /// Waits until Kubernetes has done its part, and writes the objects that had to wait for that.
-    fn observe(&mut self, limit: Duration, needs_probe: bool) -> Result<()> {
+    /// With a `probe_key` for its Leases, it also probes the garbage collector.
+    fn observe(&mut self, limit: Duration, probe_key: Option<&Key>) -> Result<()> {
         let mut awaited = self.write(Phase::All)?;
         let deadline = Instant::now() + limit;
         self.filling_time = Duration::ZERO;
         loop {
-            self.outcome.awaits_collector = needs_probe && !self.probe.has_passed();
+            self.outcome.awaits_collector = probe_key.is_some() && !self.probe.has_passed();
             if awaited.is_none() && !self.outcome.awaits_collector
                 || Instant::now() >= deadline + self.filling_time
             {
@@ -238,9 +240,9 @@ impl<'e, 'a> Execution<'e, 'a> {
             );
             sleep(POLL_INTERVAL);
             // A new Pod can make the collector examine its owner, so the probe follows the Pods.
-            if awaited.is_none() {
-                self.probe
-                    .advance(&mut self.command.source, &self.command.cluster.past.view.prefix)?;
+            if let (None, Some(key)) = (&awaited, probe_key) {
+                let prefix = &self.command.cluster.past.view.prefix;
+                self.probe.advance(&mut self.command.source, prefix, key)?;
             }
             awaited = self.write(Phase::All)?;
         }

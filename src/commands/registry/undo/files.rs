@@ -16,7 +16,7 @@ use super::super::names::{CLAIMS, Name};
 use super::super::past::Version;
 use super::admission::{Refusal, UndoCandidate, volume_of};
 use super::cluster::{Cluster, uid};
-use super::formats::encode;
+use super::formats::{Formats, encode};
 
 const POLICY: &str = "persistentVolumeReclaimPolicy";
 /// The paths of the list of volumes in a Pod, in a workload and in a CronJob.
@@ -71,7 +71,10 @@ pub fn with_policy<'c>(
     policy: &str,
 ) -> Result<UndoCandidate<'c>, Refusal> {
     set(&mut volume["spec"], POLICY, policy);
-    Ok(UndoCandidate::over(put, Some(encode(volume, &cluster.bytes(name, put))?)))
+    // The key of a deleted volume may have been retired.
+    let bytes = cluster.bytes(name, put);
+    let stored = Formats::default().check(cluster, name, &bytes, &volume)?.unwrap_or(bytes);
+    Ok(UndoCandidate::over(put, Some(encode(cluster, name, volume, &stored)?)))
 }
 
 /// The change that gives the revived volume `name` its earlier policy, once it has its claim.

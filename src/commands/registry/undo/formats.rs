@@ -3,15 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bramble_core::kube_value::{Unreadable, encryption_provider, is_compressed};
 use serde_json::Value;
 
-use super::super::decode::{Undecodable, decode, drop_unknown_fields, encryption_provider};
+use super::super::decode::{Undecodable, drop_unknown_fields};
 use super::super::fields::{items, text};
 use super::super::names::{DEFINITIONS, Name};
 use super::super::past::Version;
 use super::super::render::compact;
 use super::cluster::Cluster;
-use crate::board::model::k3s::keyring::IDENTITY;
+use crate::board::model::k3s::keyring::{IDENTITY, Key, Keyring};
+
+const UNUSABLE_KEY: &str = "only the API server can use its present key";
 
 /// The formats of the existing objects, which the API server evidently reads. Each resource is
 /// surveyed on first use.
@@ -23,7 +26,8 @@ pub struct Formats {
 
 impl Formats {
     /// Checks the stored `bytes`, whose decoded `object` may be null. Returns the value to write in
-    /// their place if they need another key. The error is the reason to leave the object out.
+    /// their place if they need another key, or are compressed: the API server may be older than
+    /// their writer. The error is the reason to leave the object out.
     pub fn check(
         &mut self,
         cluster: &Cluster<'_>,
@@ -35,8 +39,8 @@ impl Formats {
         if object.is_null() {
             // These have neither versions nor addresses to check.
             let is_plain_data = matches!(name.resource.as_str(), "secrets" | "configmaps");
-            return match decode(&cluster.plain(name, bytes.to_vec())) {
-                Err(Undecodable::Encrypted(_)) if is_plain_data => Ok(None),
+            return match cluster.past.view.decode(name, bytes) {
+                Err(Undecodable::Wrapped(Unreadable::Encrypted(_))) if is_plain_data => Ok(None),
                 decoded => decoded.map(|_| resealed).map_err(|problem| problem.to_string()),
             };
         }
@@ -79,49 +83,89 @@ impl Formats {
             providers.extend(cluster.past.versions.existing(&name.resource).map(provider_of));
             providers
         });
+        let view = cluster.past.view;
         let own = provider(cluster, bytes);
-        let Some(keyring) = &cluster.keyring else {
-            if in_use.contains(&own) || own == IDENTITY && in_use.is_empty() {
+        let path = name.key(&view.prefix);
+        let unwrapped = view.unwrap(name, bytes);
+        let rewrap = |key: &Key| {
+            let plain = unwrapped.as_ref().map_err(Unreadable::to_string)?;
+            key.wrap(&path, plain).map(Some).ok_or_else(|| UNUSABLE_KEY.to_owned())
+        };
+        let keep = |key: &Key| {
+            let decrypted = view.decrypt(name, bytes);
+            if is_compressed(decrypted.as_deref().unwrap_or(bytes)) {
+                rewrap(key)
+            } else {
+                Ok(None)
+            }
+        };
+        let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
+        let configured =
+            view.keyring.borrow().as_ref().map(|keyring| keyring.keys_for(&name.resource, group));
+        let Some(configured) = configured else {
+            let is_used = in_use.contains(&own);
+            if own == IDENTITY && (is_used || in_use.is_empty()) {
+                return keep(&Key::identity());
+            }
+            if is_used {
                 return Ok(None);
             }
             return Err(format!(
                 "the API server may no longer read values of {own}. To check it, run this with sudo beside an API server"
             ));
         };
-        let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
-        let configured = keyring.providers(&name.resource, group);
         // A further key that no object uses is about to be removed, or has not been loaded yet.
-        let is_loaded =
-            own == IDENTITY || configured.first() == Some(&&*own) || in_use.contains(&own);
-        let path = name.key(&cluster.past.view.prefix);
-        if is_loaded && configured.contains(&&*own) && keyring.can_read(&path, bytes) {
-            return Ok(None);
+        let is_first = configured.first().is_some_and(|key| key.provider == own);
+        let is_loaded = own == IDENTITY || is_first || in_use.contains(&own);
+        if is_loaded && let Some(key) = configured.iter().find(|key| key.can_read(&path, bytes)) {
+            return keep(key);
         }
-        if object.is_null() {
+        if let Err(Unreadable::Encrypted(_)) = unwrapped {
             return Err(format!(
                 "the key {own} has been retired, and no readable backup carries it. Encrypted backups need --identity"
             ));
         }
         // The API server may not have loaded a first key that no object uses.
-        let present = configured.iter().find(|key| **key != IDENTITY && in_use.contains(**key));
-        let plain = cluster.plain(name, bytes.to_vec());
-        let sealed =
-            present.or(configured.first()).and_then(|key| keyring.seal(key, &path, &plain));
-        sealed.map(Some).ok_or_else(|| "only the API server can use its present key".to_owned())
+        let is_used = |key: &&Key| key.provider != IDENTITY && in_use.contains(&key.provider);
+        rewrap(configured.iter().find(is_used).or(configured.first()).ok_or(UNUSABLE_KEY)?)
     }
 }
 
-/// Encodes an object in place of the `stored` value. The API server reads JSON wherever it writes
-/// protobuf.
-pub fn encode(mut object: Value, stored: &[u8]) -> Result<Vec<u8>, String> {
-    if encryption_provider(stored).is_some() || drop_unknown_fields(&mut object) > 0 {
-        return Err("the value needs a change, but is encrypted or has fields that this release does not know".to_owned());
+/// Encodes `object` in place of the `stored` value of `name`, with the same key.
+pub fn encode(
+    cluster: &Cluster<'_>,
+    name: &Name,
+    object: Value,
+    stored: &[u8],
+) -> Result<Vec<u8>, String> {
+    let view = cluster.past.view;
+    let keyring = view.keyring.borrow().clone().unwrap_or_default();
+    encode_at(&keyring, &name.key(&view.prefix), object, stored)
+}
+
+/// Encodes `object` in place of the `stored` value of the store's key `path`. The API server reads
+/// JSON wherever it writes protobuf.
+pub fn encode_at(
+    keyring: &Keyring,
+    path: &str,
+    mut object: Value,
+    stored: &[u8],
+) -> Result<Vec<u8>, String> {
+    if drop_unknown_fields(&mut object) > 0 {
+        return Err(
+            "the value needs a change, but has fields that this release does not know".to_owned()
+        );
     }
-    Ok(compact(&object).into_bytes())
+    let value =
+        keyring.key_of(path, stored).and_then(|key| key.wrap(path, compact(&object).as_bytes()));
+    value.ok_or_else(|| {
+        "the value needs a change, but the API server's key is not on this machine".to_owned()
+    })
 }
 
 fn provider(cluster: &Cluster<'_>, value: &[u8]) -> String {
-    let configured = cluster.keyring.as_ref().and_then(|keyring| keyring.provider_of(value));
+    let keyring = cluster.past.view.keyring.borrow();
+    let configured = keyring.as_ref().and_then(|keyring| keyring.provider_of(value));
     configured
         .map(str::to_owned)
         .or_else(|| encryption_provider(value))

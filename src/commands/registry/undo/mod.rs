@@ -67,7 +67,6 @@ use bramble_core::backup::At;
 use bramble_core::go::format_bytes;
 use bramble_core::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 
-use super::api_server;
 use super::names::{Name, VOLUMES, enumerate};
 use super::past::{Past, Scope};
 use super::server::Server;
@@ -77,7 +76,6 @@ use crate::board::operation::{self, Invocation, Kind, pending};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::output::Format;
-use crate::frontend::saved_state::destination;
 use crate::terminal::{self, Consent, Exit, Plan, Question, Result, failure, print_lines};
 pub use args::Undo;
 use choice::Choice;
@@ -99,7 +97,7 @@ impl Run for Undo {
         view.identities()?;
         let source = Source::Server(Box::new(Server::open(line)?));
         let past = Past::new(&view, Scope::Undo);
-        let cluster = Cluster { past, keyring: None };
+        let cluster = Cluster { past };
         let mut command = UndoCommand {
             line,
             consent: self.consent(),
@@ -110,8 +108,8 @@ impl Run for Undo {
         };
         // The key history comes first, because the next compaction may take it.
         command.catch_up()?;
-        if command.cluster.keyring.is_some() {
-            view.key_backups.set(destination(view.backup.as_deref(), line).ok());
+        if view.keyring.borrow().is_some() {
+            view.locate_carried_keys(line);
         }
         let chosen = if is_direct {
             command.find(&mut query).map(Some)
@@ -151,13 +149,10 @@ struct UndoProposal {
 }
 
 impl UndoCommand<'_> {
-    /// Reads the server's new writes, and the API server's keys. Those of a stopped API server stay
-    /// valid.
+    /// Reads the API server's keys, and the server's new writes.
     fn catch_up(&mut self) -> Result<()> {
+        self.cluster.past.view.load_keyring(&server(&mut self.source).session.endpoints());
         self.cluster.past.read_server(&mut self.source)?;
-        if let Some(keyring) = api_server::keyring(&server(&mut self.source).session.endpoints()) {
-            self.cluster.keyring = Some(keyring);
-        }
         Ok(())
     }
 
@@ -170,7 +165,7 @@ impl UndoCommand<'_> {
     fn undo(&mut self, mistake: &mut Mistake, since: Option<At>) -> Result<()> {
         let view = self.cluster.past.view;
         mistake.withholds_outdated = since.is_none() && has_outdated(&self.cluster, mistake);
-        let mut plane = ControlPlane::survey(&mut self.source, &view.prefix)?;
+        let mut plane = ControlPlane::survey(&mut self.source, view)?;
         if is_noted(since) || is_noted(Some(At::Revision(mistake.intact_at))) {
             plane.is_interrupted = true;
             if plane.restart() != ControllerRestart::K3s {
@@ -341,8 +336,7 @@ fn check_store(server: &mut Server, plan: &UndoPlan<'_>) -> Result<()> {
     // The user may lack the permission for this request.
     let Ok(status) = server.session.call(&StatusRequest {}) else { return Ok(()) };
     // Pages can be half empty.
-    let needed =
-        2 * plan.steps.iter().map(|step| i64::from(step.candidate.put.value.bytes)).sum::<i64>();
+    let needed = 2 * plan.steps.iter().map(|step| i64::from(step.candidate.bytes())).sum::<i64>();
     if status.db_size_quota > 0 && status.db_size_in_use + needed > status.db_size_quota {
         let cause = format!(
             "the objects need up to {}, which would exceed the store's quota",

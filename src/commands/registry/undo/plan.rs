@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use bramble_core::host::system_time;
+use serde_json::Value;
 
-use super::super::decode::decode;
 use super::super::fields::{text, time};
 use super::super::lifecycle::{
     has_changed, helm_record, is_namespace_default, is_reclaimed, is_terminating,
@@ -558,8 +558,7 @@ impl<'c> UndoPlan<'c> {
             self.add_endangered(cluster, deletion.name);
         }
         let exportable = deletion.intact.filter(|put| {
-            decode(&cluster.bytes(deletion.name, put)).is_ok()
-                && helm_record(deletion.name).is_none()
+            !cluster.object(deletion.name, put).is_null() && helm_record(deletion.name).is_none()
         });
         self.omitted
             .entry(refusal)
@@ -588,10 +587,10 @@ impl<'c> UndoPlan<'c> {
         let addresses =
             Vec::from_iter(self.steps.iter().flat_map(|step| &step.candidate.addresses).cloned());
         for (name, put) in cluster.past.versions.existing(RANGES) {
-            // An encrypted bitmap is left to the API server's repair.
+            // An unreadable bitmap is left to the API server's repair.
             let marked = allocate(cluster.object(name, put), &addresses);
-            if let Some(Ok(value)) =
-                marked.map(|allocation| encode(allocation, &cluster.bytes(name, put)))
+            if let Some(Ok(value)) = marked
+                .map(|allocation| encode(cluster, name, allocation, &cluster.bytes(name, put)))
             {
                 self.allocations
                     .push(UndoStep { name, candidate: UndoCandidate::over(put, Some(value)) });
@@ -653,6 +652,8 @@ fn unmet_needs<'c>(
 ) -> Vec<(&'c Name, Refusal)> {
     let obstacle = |needed: &Name| match cluster.current(needed) {
         _ if candidates.contains_key(needed) => None,
+        // Its reclaim policy is unknown.
+        Some(Value::Null) if needed.resource == VOLUMES => Some(format!("{needed} cannot be read")),
         Some(object) => is_terminating(&object).then(|| format!("{needed} is still being deleted")),
         None if wanted.contains_key(needed) => Some(format!("{needed} is left out")),
         None => Some(is_gone(needed)),

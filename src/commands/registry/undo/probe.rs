@@ -6,7 +6,8 @@
 //!
 //! After a mistake that calls for a restart, undo probes the garbage collector. It writes the Lease
 //! `kube-system/bramble-undo-*` and waits for its deletion, twice in a row. A dependent that was
-//! collected again is rewritten, up to three times. With encrypted Leases, there is no probe.
+//! collected again is rewritten, up to three times. Without the key of encrypted Leases, there is no
+//! probe.
 
 use bramble_core::backup::format_time;
 use bramble_core::host::system_time;
@@ -16,6 +17,7 @@ use super::super::names::Name;
 use super::super::source::Source;
 use super::server;
 use super::write::{MIN_TIMEOUT, guarded_put, unique_name};
+use crate::board::model::k3s::keyring::Key;
 use crate::terminal::Exit;
 
 /// The collector has several workers, and a new one queues its objects in any order. So the first
@@ -37,8 +39,13 @@ impl CollectorProbe {
         self.collected >= PROBES
     }
 
-    /// Checks the pending probe, and writes the next one below `prefix`.
-    pub fn advance(&mut self, source: &mut Source, prefix: &str) -> Result<(), Exit> {
+    /// Checks the pending probe, and writes the next one below `prefix`, under `lease_key`.
+    pub fn advance(
+        &mut self,
+        source: &mut Source,
+        prefix: &str,
+        lease_key: &Key,
+    ) -> Result<(), Exit> {
         if let Some(key) = &self.pending {
             if !source.get(key, 0)?.kvs.is_empty() {
                 return Ok(());
@@ -61,7 +68,9 @@ impl CollectorProbe {
         let lease =
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
         let key = Name::new("leases", "kube-system", &name).key(prefix);
-        let request = guarded_put(Vec::new(), &key, lease.to_string().into_bytes());
+        let value = lease_key.wrap(&key, lease.to_string().as_bytes());
+        let value = value.ok_or_else(|| Exit::error("cannot encrypt a Lease"))?;
+        let request = guarded_put(Vec::new(), &key, value);
         server(source).session.client.call_blocking(&request, Some(MIN_TIMEOUT))?;
         self.pending = Some(key);
         Ok(())

@@ -222,13 +222,12 @@ pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
 
 /// The lines about the objects that do not return, with the next steps.
 pub fn omissions(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
-    let view = cluster.past.view;
     let mut lines = Vec::new();
     for (refusal, omissions) in &plan.omitted {
         let names = Vec::from_iter(omissions.iter().map(|omission| omission.name));
         lines.push(format!("Warning: left out {}, because {refusal}.", enumerate(&names)));
         let commands = omissions.iter().filter_map(|omission| {
-            Some(export_advice(omission.name, omission.exportable_at?, view))
+            Some(export_advice(omission.name, omission.exportable_at?, cluster))
         });
         lines.extend(commands.take(MAX_COMMANDS).map(|advice| format!("  {advice}")));
     }
@@ -237,7 +236,7 @@ pub fn omissions(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
 }
 
 /// The error for a deleted object of a kind that undo ignores.
-pub fn never_returns(deleted: Generation<'_>, view: &View) -> CommandError {
+pub fn never_returns(deleted: Generation<'_>, cluster: &Cluster<'_>) -> CommandError {
     let name = deleted.name;
     let reason = match name.resource.as_str() {
         "nodes" => {
@@ -249,7 +248,7 @@ pub fn never_returns(deleted: Generation<'_>, view: &View) -> CommandError {
     };
     failure(format!("{name} was deleted, but undo leaves it out, because {reason}"))
         .unchanged()
-        .remedy(export_advice(name, deleted.last().until, view))
+        .remedy(export_advice(name, deleted.last().until, cluster))
 }
 
 /// One line for each Node that has been absent since a revision after `after`.
@@ -391,13 +390,15 @@ fn namespace_flag(namespace: &str) -> String {
     if namespace.is_empty() { String::new() } else { format!(" -n {}", shell_argument(namespace)) }
 }
 
-fn export_advice(name: &Name, revision: i64, view: &View) -> String {
-    let reveal = if name.resource == "secrets" { " --show-secrets" } else { "" };
+fn export_advice(name: &Name, revision: i64, cluster: &Cluster<'_>) -> String {
+    let mut puts = cluster.past.versions.generations(name).flat_map(|generation| generation.puts);
+    let is_hidden = name.resource == "secrets" || puts.any(|put| put.value.is_encrypted);
+    let reveal = if is_hidden { " --show-secrets" } else { "" };
     let words = format!(
         "registry get {} --at {revision} --export{reveal}",
         shell_argument(&name.to_string())
     );
-    format!("To export it: {}", command(&words, view))
+    format!("To export it: {}", command(&words, cluster.past.view))
 }
 
 /// A command line that reads the same backups as this one.

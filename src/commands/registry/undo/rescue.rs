@@ -1,7 +1,7 @@
 //! Removes a deletion from an object that still exists.
 //!
 //! The API server never removes a `deletionTimestamp`, so undo writes the current value without it.
-//! If that value is encrypted or has unknown fields, the last intact one takes its place, provided
+//! If that value has unknown fields or a retired key, the last intact one takes its place, provided
 //! that their contents and owners agree. Namespaces and CRDs come first. Undo repeats this until
 //! the controllers have stopped, and an object that they delete until then joins the mistake.
 //!
@@ -81,7 +81,7 @@ pub fn rescued_value(
     }
     let is_equivalent = !has_changed(&intact, &object)
         && intact["metadata"]["ownerReferences"] == object["metadata"]["ownerReferences"];
-    match (encode(object, &cluster.bytes(name, put)), deletion.intact) {
+    match (encode(cluster, name, object, &cluster.bytes(name, put)), deletion.intact) {
         (Err(_), Some(earlier)) if is_equivalent => {
             let bytes = cluster.bytes(name, earlier);
             Ok(formats.check(cluster, name, &bytes, &intact)?.or(Some(bytes)))

@@ -62,10 +62,10 @@ pub fn write(
                 break;
             }
             in_flight.push_back((call, step));
-            bytes += step.candidate.put.value.bytes;
+            bytes += step.candidate.bytes();
         }
         let Some((call, step)) = in_flight.pop_front() else { return result };
-        bytes -= step.candidate.put.value.bytes;
+        bytes -= step.candidate.bytes();
         let outcome = block_on(timeout_after(Some(timeout), has_succeeded(connection, call)));
         match outcome.unwrap_or(Err(Failure::TimedOut { because: None })) {
             Ok(true) => _ = written.insert(step.name.clone()),
@@ -170,7 +170,6 @@ fn transaction(cluster: &Cluster<'_>, UndoStep { name, candidate }: &UndoStep<'_
         let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
         return TxnRequest { compare, success, failure: Vec::new() };
     }
-    let changed = candidate.edited.as_ref().or(candidate.resealed.as_ref());
-    let value = changed.cloned().unwrap_or_else(|| cluster.bytes(name, candidate.put));
+    let value = candidate.changed().cloned().unwrap_or_else(|| cluster.bytes(name, candidate.put));
     guarded_put(compare, &key(name), value)
 }

@@ -8,6 +8,7 @@ mod moments;
 mod released;
 mod safety;
 mod terminating;
+mod wrapped;
 
 use std::cell::Cell;
 use std::process::Command;

@@ -11,7 +11,7 @@ use super::*;
 use crate::e2e::backup::scheduled::request;
 
 /// Encrypts with the aescbc key `name`, whose bytes all equal `secret`.
-fn encrypted(path: &str, object: Value, name: &str, secret: u8) -> Vec<u8> {
+pub fn encrypted(path: &str, object: Value, name: &str, secret: u8) -> Vec<u8> {
     let mut bytes = completed(path, object).to_string().into_bytes();
     let padding = 16 - bytes.len() % 16;
     bytes.resize(bytes.len() + padding, padding as u8);
@@ -30,7 +30,7 @@ fn configure(file: &Path, keys: &[(&str, u8)]) {
 }
 
 /// Starts a process that passes for the store's API server.
-fn start_api_server(store: &Store, configuration: &Path) -> Running {
+pub(super) fn start_api_server(store: &Store, configuration: &Path) -> Running {
     let mut command = Command::new("sh");
     command.arg0("kube-apiserver").args([
         "-c",

@@ -146,7 +146,7 @@ fn apply(
     let earlier = backups.place.destination().map(|found| {
         found.map(|destination| Earlier { destination, identities: &identities, ledger })
     });
-    let former_role = node::role(service, &board.name);
+    let former_role = node::role(service, &board.name, &peer.files);
     let is_replacement = !board.replaces.is_empty();
     let has_history = former_role.is_some() || is_replacement;
     let mut description = peer.for_board(&board.name, earlier, has_history)?.for_this_card()?;

@@ -1,5 +1,6 @@
 //! Reads kube-apiserver's `EncryptionConfiguration`, and converts values as the API server would.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 
 use aes::cipher::array::Array;
@@ -9,6 +10,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bramble_core::backup::Attachment;
 use bramble_core::config::yaml::{self, Node};
+use bramble_core::kube_value::{self, ENCRYPTED, Unreadable, is_encrypted, is_plain_text};
 use bramble_core::text_file;
 use poly1305::Poly1305;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -20,8 +22,6 @@ use super::config::{Settings, split_flag};
 
 /// The provider that stores values without encryption.
 pub const IDENTITY: &str = "identity";
-/// How a stored object begins: as protobuf, JSON or CBOR.
-const ENCODINGS: [&[u8]; 3] = [b"k8s\0", b"{\"", b"\xd9\xd9\xf7"];
 /// The flag of kube-apiserver that names the configuration.
 pub const CONFIG_FLAG: &str = "encryption-provider-config";
 
@@ -33,11 +33,12 @@ pub fn named_by(settings: &Settings) -> Option<PathBuf> {
 }
 
 /// The rules of one configuration file. The default encrypts nothing.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Keyring {
     rules: Vec<Rule>,
 }
 
+#[derive(Clone)]
 struct Rule {
     /// Names such as `secrets`, and patterns such as `*.example.com`.
     resources: Vec<String>,
@@ -45,9 +46,11 @@ struct Rule {
     keys: Vec<Key>,
 }
 
-struct Key {
+/// One of a provider's keys.
+#[derive(Clone)]
+pub struct Key {
     /// [`IDENTITY`], or the prefix of the key's values, such as `aescbc:v1:key1`.
-    provider: String,
+    pub provider: String,
     /// Empty if another service keeps it.
     secret: Vec<u8>,
 }
@@ -77,78 +80,107 @@ impl Keyring {
         self.rules.extend(files.iter().filter_map(parse).flat_map(|keyring| keyring.rules));
     }
 
-    /// The providers with which the API server reads `resource` of the API `group`. It writes with
-    /// the first.
-    pub fn providers(&self, resource: &str, group: &str) -> Vec<&str> {
+    /// The keys with which the API server reads `resource` of the API `group`. It writes with the
+    /// first. Those of another resource may have the same names.
+    pub fn keys_for(&self, resource: &str, group: &str) -> Vec<Key> {
         let covers = |pattern: &String| match pattern.strip_prefix("*.") {
             Some(rest) => rest == "*" || rest == group,
             None => pattern == resource || *pattern == format!("{resource}.{group}"),
         };
         let rule = self.rules.iter().find(|rule| rule.resources.iter().any(covers));
-        rule.map_or(vec![IDENTITY], |rule| {
-            rule.keys.iter().map(|key| key.provider.as_str()).collect()
-        })
+        rule.map_or(vec![Key::identity()], |rule| rule.keys.clone())
     }
 
-    /// The configured provider whose prefix `value` has.
-    pub fn provider_of(&self, value: &[u8]) -> Option<&str> {
+    /// The configured provider whose prefix the `stored` value has.
+    pub fn provider_of(&self, stored: &[u8]) -> Option<&str> {
         self.keys()
+            .filter(|key| stored.starts_with(&key.prefix()))
             .map(|key| key.provider.as_str())
-            .filter(|provider| value.starts_with(format!("k8s:enc:{provider}:").as_bytes()))
             .max_by_key(|provider| provider.len())
     }
 
-    /// The plain text of the `value` of the store's key `path`, if one of the keys opens it.
-    pub fn open(&self, path: &str, value: &[u8]) -> Option<Vec<u8>> {
-        let open = |key: &Key| {
-            let sealed = value.strip_prefix(format!("k8s:enc:{}:", key.provider).as_bytes())?;
-            match (key.provider.split(':').next()?, key.secret.len()) {
-                ("aescbc", 16) => open_cbc::<cbc::Decryptor<Aes128Dec>>(&key.secret, sealed),
-                ("aescbc", 24) => open_cbc::<cbc::Decryptor<Aes192Dec>>(&key.secret, sealed),
-                ("aescbc", _) => open_cbc::<cbc::Decryptor<Aes256Dec>>(&key.secret, sealed),
-                ("aesgcm", _) => open_gcm(&key.secret, path, sealed),
-                ("secretbox", _) => open_secretbox(&key.secret, sealed),
-                _ => None,
-            }
-        };
-        // Only aesgcm is authenticated here, and another key may have the same name.
-        let is_object = |plain: &Vec<u8>| ENCODINGS.iter().any(|start| plain.starts_with(start));
-        self.keys().filter_map(open).find(is_object)
+    /// The encoded object in the `stored` value of the store's key `path`.
+    pub fn unwrap<'v>(&self, path: &str, stored: &'v [u8]) -> Result<Cow<'v, [u8]>, Unreadable> {
+        kube_value::unwrap(stored, || self.decrypt(path, stored))
     }
 
-    /// Whether the API server can decrypt that value, if it is encrypted. Of a key that cannot be
-    /// tried here, the name must suffice.
-    pub fn can_read(&self, path: &str, value: &[u8]) -> bool {
-        let is_untried = |key: &Key| {
-            let is_aes_192_gcm = key.provider.starts_with("aesgcm:") && key.secret.len() == 24;
-            (key.provider.starts_with("kms:") || is_aes_192_gcm)
-                && self.provider_of(value) == Some(&key.provider)
-        };
-        !value.starts_with(b"k8s:enc:")
-            || self.keys().any(is_untried)
-            || self.open(path, value).is_some()
+    /// The plain text of that value, which may be compressed, if one of the keys opens it.
+    pub fn decrypt(&self, path: &str, stored: &[u8]) -> Option<Vec<u8>> {
+        self.keys().find_map(|key| key.decrypt(path, stored))
     }
 
-    /// The value that `provider` stores for the `plain` text of the store's key `path`. `None` if
-    /// another service keeps its key.
-    pub fn seal(&self, provider: &str, path: &str, plain: &[u8]) -> Option<Vec<u8>> {
-        let key = self.keys().find(|key| key.provider == provider);
-        let secret = key.map_or(&[][..], |key| &key.secret);
-        let nonce: [u8; 24] = ring::rand::generate(&SystemRandom::new()).ok()?.expose();
-        let sealed = match (provider.split(':').next()?, secret.len()) {
-            (IDENTITY, _) => return Some(plain.to_vec()),
-            ("aescbc", 16) => seal_cbc::<cbc::Encryptor<Aes128Enc>>(secret, &nonce[..16], plain),
-            ("aescbc", 24) => seal_cbc::<cbc::Encryptor<Aes192Enc>>(secret, &nonce[..16], plain),
-            ("aescbc", _) => seal_cbc::<cbc::Encryptor<Aes256Enc>>(secret, &nonce[..16], plain),
-            ("aesgcm", _) => seal_gcm(secret, *nonce.first_chunk()?, path, plain),
-            ("secretbox", _) => seal_secretbox(secret, &nonce, plain),
-            _ => None,
-        };
-        Some([format!("k8s:enc:{provider}:").into_bytes(), sealed?].concat())
+    /// The key with which that value was written, if it can be used here.
+    pub fn key_of(&self, path: &str, stored: &[u8]) -> Option<Key> {
+        if !is_encrypted(stored) {
+            return Some(Key::identity());
+        }
+        self.keys().find(|key| key.decrypt(path, stored).is_some()).cloned()
+    }
+
+    /// Whether the API server can decrypt that value, if it is encrypted.
+    pub fn can_read(&self, path: &str, stored: &[u8]) -> bool {
+        !is_encrypted(stored) || self.keys().any(|key| key.can_read(path, stored))
     }
 
     fn keys(&self) -> impl Iterator<Item = &Key> {
         self.rules.iter().flat_map(|rule| &rule.keys)
+    }
+}
+
+impl Key {
+    pub fn identity() -> Key {
+        Key { provider: IDENTITY.to_owned(), secret: Vec::new() }
+    }
+
+    /// Whether the API server reads the `stored` value of the store's key `path` with this key. Of
+    /// a key that cannot be tried here, the name must suffice.
+    pub fn can_read(&self, path: &str, stored: &[u8]) -> bool {
+        match (self.kind(), self.secret.len()) {
+            (IDENTITY, _) => !is_encrypted(stored),
+            ("kms", _) | ("aesgcm", 24) => stored.starts_with(&self.prefix()),
+            _ => self.decrypt(path, stored).is_some(),
+        }
+    }
+
+    /// The value to store under `path` for an encoded `object`. It is not compressed. `None` if the
+    /// key cannot be used here.
+    pub fn wrap(&self, path: &str, object: &[u8]) -> Option<Vec<u8>> {
+        let secret = &self.secret;
+        let nonce: [u8; 24] = ring::rand::generate(&SystemRandom::new()).ok()?.expose();
+        let sealed = match (self.kind(), secret.len()) {
+            (IDENTITY, _) => return Some(object.to_vec()),
+            ("aescbc", 16) => seal_cbc::<cbc::Encryptor<Aes128Enc>>(secret, &nonce[..16], object),
+            ("aescbc", 24) => seal_cbc::<cbc::Encryptor<Aes192Enc>>(secret, &nonce[..16], object),
+            ("aescbc", _) => seal_cbc::<cbc::Encryptor<Aes256Enc>>(secret, &nonce[..16], object),
+            ("aesgcm", _) => seal_gcm(secret, *nonce.first_chunk()?, path, object),
+            ("secretbox", _) => seal_secretbox(secret, &nonce, object),
+            _ => None,
+        };
+        Some([self.prefix(), sealed?].concat())
+    }
+
+    fn decrypt(&self, path: &str, stored: &[u8]) -> Option<Vec<u8>> {
+        let secret = &self.secret;
+        let sealed = stored.strip_prefix(&self.prefix()[..])?;
+        let plain = match (self.kind(), secret.len()) {
+            ("aescbc", 16) => open_cbc::<cbc::Decryptor<Aes128Dec>>(secret, sealed),
+            ("aescbc", 24) => open_cbc::<cbc::Decryptor<Aes192Dec>>(secret, sealed),
+            ("aescbc", _) => open_cbc::<cbc::Decryptor<Aes256Dec>>(secret, sealed),
+            ("aesgcm", _) => open_gcm(secret, path, sealed),
+            ("secretbox", _) => open_secretbox(secret, sealed),
+            _ => None,
+        };
+        // aescbc is not authenticated, and another key may have the same name.
+        plain.filter(|plain| is_plain_text(plain))
+    }
+
+    /// The name of the provider alone, such as `aescbc`.
+    fn kind(&self) -> &str {
+        self.provider.split(':').next().unwrap_or_default()
+    }
+
+    fn prefix(&self) -> Vec<u8> {
+        [ENCRYPTED, self.provider.as_bytes(), b":"].concat()
     }
 }
 
@@ -160,7 +192,7 @@ fn keys(kind: &str, settings: &Value) -> Vec<Key> {
     };
     match kind {
         _ if settings.is_null() => Vec::new(),
-        IDENTITY => external(IDENTITY.to_owned()),
+        IDENTITY => vec![Key::identity()],
         "kms" => external(format!(
             "kms:{}:{}",
             settings["apiVersion"].as_str().unwrap_or("v1"),
@@ -248,9 +280,11 @@ fn seal_gcm(secret: &[u8], nonce: [u8; 12], path: &str, plain: &[u8]) -> Option<
 /// A nonce, a tag and the ciphertext. The first 32 bytes of the key stream are the tag's key.
 fn open_secretbox(secret: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let (nonce, rest) = sealed.split_at_checked(24)?;
-    let mut buffer = [&[0; 32], rest.get(16..)?].concat();
+    let (tag, ciphertext) = rest.split_at_checked(16)?;
+    let mut buffer = [&[0; 32], ciphertext].concat();
     XSalsa20::new_from_slices(secret, nonce).ok()?.apply_keystream(&mut buffer);
-    Some(buffer.split_off(32))
+    let expected = Poly1305::new_from_slice(&buffer[..32]).ok()?.compute_unpadded(ciphertext);
+    (expected[..] == *tag).then(|| buffer.split_off(32))
 }
 
 fn seal_secretbox(secret: &[u8], nonce: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
@@ -277,7 +311,8 @@ mod tests {
             ("carts.example.com", "example.com", "kms:v2:vault"),
             ("jobs", "batch", "identity"),
         ] {
-            assert_eq!(keyring.providers(resource, group).join(" "), expected);
+            let providers = keyring.keys_for(resource, group).into_iter().map(|key| key.provider);
+            assert_eq!(Vec::from_iter(providers).join(" "), expected);
         }
         assert!(Keyring::parse("").is_none() && Keyring::parse("resources: [").is_none());
     }
@@ -294,17 +329,40 @@ mod tests {
         ];
         for (kind, size) in keys {
             let provider = format!("{kind}:v1:a");
-            let [own, other] = [1, 2].map(|byte| {
-                let key = Key { provider: provider.clone(), secret: vec![byte; size] };
-                Keyring { rules: vec![Rule { resources: Vec::new(), keys: vec![key] }] }
-            });
+            let [own, other] =
+                [1, 2].map(|byte| Key { provider: provider.clone(), secret: vec![byte; size] });
             for length in 0..40 {
                 let plain = [b"k8s\0".to_vec(), vec![7; length]].concat();
-                let value = own.seal(&provider, "/a", &plain).unwrap();
-                assert_ne!(own.seal(&provider, "/a", &plain).unwrap(), value);
-                assert_ne!(other.open("/a", &value), Some(plain.clone()));
-                assert_eq!(own.open("/a", &value), Some(plain));
+                let value = own.wrap("/a", &plain).unwrap();
+                assert_ne!(own.wrap("/a", &plain).unwrap(), value);
+                assert_ne!(other.decrypt("/a", &value), Some(plain.clone()));
+                assert_eq!(own.decrypt("/a", &value), Some(plain));
             }
+        }
+    }
+
+    #[test]
+    fn values_of_kubernetes_are_unwrapped_and_rewrapped_with_their_own_key() {
+        const PATH: &str = "/registry/persistentvolumes/pvc-1";
+        const VALUES: &str = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../tests/compat/fixtures/kubernetes-1.38-values"
+        );
+        let read = |wrapping| std::fs::read(format!("{VALUES}/volume.{wrapping}")).unwrap();
+        let object = read("plain");
+        for kind in ["aescbc", "aesgcm", "secretbox"] {
+            let [namesake, own] = [2, 1].map(|byte| {
+                let key = Key { provider: format!("{kind}:v1:one"), secret: vec![byte; 32] };
+                Rule { resources: Vec::new(), keys: vec![key] }
+            });
+            let keyring = Keyring { rules: vec![namesake, own.clone()] };
+            let mut stored = read(kind);
+            assert!(keyring.can_read(PATH, &stored));
+            assert_eq!(keyring.unwrap(PATH, &stored).unwrap(), object);
+            let rewrapped = keyring.key_of(PATH, &stored).unwrap().wrap(PATH, &object).unwrap();
+            assert_eq!(own.keys[0].decrypt(PATH, &rewrapped).unwrap(), object);
+            *stored.last_mut().unwrap() ^= 1;
+            assert!(!keyring.can_read(PATH, &stored), "{kind}");
         }
     }
 
@@ -317,7 +375,7 @@ mod tests {
                     Keyring { rules: vec![Rule { resources: Vec::new(), keys: vec![key] }] };
                 for length in 0..100 {
                     let value = format!("k8s:enc:{kind}:v1:a:{}", "x".repeat(length));
-                    assert_eq!(keyring.open("/a", value.as_bytes()), None);
+                    assert_eq!(keyring.decrypt("/a", value.as_bytes()), None);
                 }
             }
         }

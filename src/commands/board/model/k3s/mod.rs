@@ -13,6 +13,7 @@
 //! record.rs        the version and flags that backups carry
 //! files.rs         the files that they carry
 //! keyring.rs       the API server's encryption configuration
+//! api_server.rs    finds that configuration on this machine
 //! additions.rs     the owner's files that no setting names
 //! storage.rs       the disks and links of its data and volumes
 //! installer.rs     the line that installs the recorded k3s
@@ -61,6 +62,7 @@
 //!   `KillMode=process` in `k3s.service`).
 
 pub mod additions;
+pub mod api_server;
 pub mod config;
 pub mod coverage;
 pub mod datastore;

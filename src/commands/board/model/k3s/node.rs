@@ -1,7 +1,10 @@
 //! Reads a k3s node's role from its Node object, and deletes its password Secret.
 
+use bramble_core::backup::Attachment;
+use bramble_core::kube_value;
 use bramble_core::pb::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 
+use super::api_server::known_keys;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
@@ -16,17 +19,22 @@ pub enum NodeRole {
     Agent,
 }
 
-/// `None` if the running service has no Node called `name`.
-pub fn role(service: &Service, name: &str) -> Option<NodeRole> {
-    let request =
-        RangeRequest { key: format!("/registry/minions/{name}").into(), ..RangeRequest::default() };
+/// `None` if the running service has no Node called `name`. The `files` of another board may have
+/// the key of an encrypted Node. An unreadable one counts as a server's, whose new card has to pass
+/// more checks.
+pub fn role(service: &Service, name: &str, files: &[Attachment]) -> Option<NodeRole> {
+    let path = format!("/registry/minions/{name}");
+    let request = RangeRequest { key: path.clone().into(), ..RangeRequest::default() };
     let mut client = probe::connect(&service.local_target().url, &service.tls).ok()?;
     let node = client.call_blocking(&request, REQUEST_TIMEOUT).ok()?.kvs.pop()?;
-    Some(if String::from_utf8_lossy(&node.value).contains(AGENT_ARGUMENTS) {
-        NodeRole::Agent
-    } else {
-        NodeRole::Server
-    })
+    let decrypt = || {
+        let mut keys = known_keys(service);
+        keys.add_carried(files);
+        keys.decrypt(&path, &node.value)
+    };
+    let is_agent = kube_value::unwrap(&node.value, decrypt)
+        .is_ok_and(|object| String::from_utf8_lossy(&object).contains(AGENT_ARGUMENTS));
+    Some(if is_agent { NodeRole::Agent } else { NodeRole::Server })
 }
 
 /// Lets a new card register as the node `name`. It deletes the Secret with the hash of the old

@@ -6,15 +6,23 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::text_file;
 
-use crate::board::model::k3s::files::ENCRYPTION_KEY;
-use crate::board::model::k3s::keyring::{CONFIG_FLAG, Keyring, named_by};
-use crate::board::model::k3s::{Installation, Role};
-use crate::board::operation::check_target;
+use super::files::ENCRYPTION_KEY;
+use super::keyring::{CONFIG_FLAG, Keyring, named_by};
+use super::{Installation, Role, Settings, carried_files};
+use crate::board::model::service::Service;
 
-/// Returns `None` if no API server here uses the store at `endpoints`, or if its file is
+/// The keys that may open the values of the `service`'s store. A new card has them before it has an
+/// API server.
+pub fn known_keys(service: &Service) -> Keyring {
+    let restored = || read(&file_of_k3s(&Installation::read().ok()?.settings)?);
+    let mut keys = keyring(&[service.local_target().url]).or_else(restored).unwrap_or_default();
+    keys.add_carried(&carried_files(service));
+    keys
+}
+
+/// Returns `None` if no API server here uses the store at the local `endpoints`, or if its file is
 /// unreadable.
 pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
-    check_target(endpoints).ok()?;
     let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
     let file = match processes.find_map(|process| Some((arguments(&process, endpoints)?, process)))
     {
@@ -28,9 +36,16 @@ pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
                 |path| process.join("root").join(path),
             )
         }
-        None => file_of_k3s()?,
+        None => match Installation::read().ok()? {
+            Installation { role: Role::Server(_), settings, .. } => file_of_k3s(&settings)?,
+            _ => return None,
+        },
     };
-    Keyring::parse(&text_file::read(&file).ok()?)
+    read(&file)
+}
+
+fn read(file: &Path) -> Option<Keyring> {
+    Keyring::parse(&text_file::read(file).ok()?)
 }
 
 /// The command line of `process`, if it is this store's kube-apiserver. A pod or another user may
@@ -51,13 +66,10 @@ fn arguments(process: &Path, endpoints: &[String]) -> Option<Vec<String>> {
     (is_own_user && is_own_network && uses_store).then_some(words)
 }
 
-fn file_of_k3s() -> Option<PathBuf> {
-    let Installation { role: Role::Server(_), settings, .. } = Installation::read().ok()? else {
-        return None;
-    };
+fn file_of_k3s(settings: &Settings) -> Option<PathBuf> {
     let own =
         settings.is_on("secrets-encryption").then(|| settings.server_dir().join(ENCRYPTION_KEY));
-    named_by(&settings).or(own)
+    named_by(settings).or(own)
 }
 
 /// The last value of a flag, as in `--name=value` or `--name value`.
