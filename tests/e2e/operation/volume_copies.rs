@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use base64::prelude::*;
 use bramble_core::host::Mount;
 use serde_json::json;
 
@@ -11,6 +12,7 @@ use super::start::wipe_card;
 use super::volumes::{
     PHOTO, RESTIC, RESTORE, RUN, STORAGE, boot, claim, damage_file, persistent_volume, wrap_restic,
 };
+use crate::support::kubernetes::{encryption_of_all, stored_value};
 use crate::support::skipped;
 use crate::support::wait::until;
 
@@ -81,6 +83,33 @@ fn system_new_card_without_a_backup_names_the_directories_that_pods_need() {
     site.ok("bramble backup");
     wipe_card(&site, 1);
     site.run("bramble restore /mnt/usb --yes").failure(1, &format!("mkdir -p -m 777 {DIR}"));
+}
+
+#[test]
+fn system_slow_wrapped_volume_is_saved_and_an_unreadable_one_is_not_deleted() {
+    const SSD: &str = "/mnt/ssd/pvc-1_shop_data";
+    let Some(site) = boot() else { return };
+    let store = |name: &str| {
+        let value = BASE64_STANDARD.encode(stored_value(name));
+        format!("echo {value} | base64 -d | bramble put /registry/persistentvolumes/pvc-1")
+    };
+    site.ok(&format!(
+        "echo '{}' >/etc/rancher/k3s/keys.json; rm -r {DIR}; mkdir -p {SSD}; echo first >{SSD}/notes
+        echo 'kube-apiserver-arg: [encryption-provider-config=/etc/rancher/k3s/keys.json]' >>/etc/rancher/k3s/config.yaml
+        {}; bramble backup /mnt/usb; {RUN}",
+        encryption_of_all("aescbc"),
+        store("volume.aescbc")
+    ));
+    site.ok("bramble backup");
+    wipe_card(&site, 1);
+    site.prints(&format!("rm -rf {SSD}; bramble restore /mnt/usb --yes"), &["Restored 1 volume"]);
+    site.ok(&format!("grep first {SSD}/notes; ./k3s install; echo second >{SSD}/notes"));
+
+    // The configuration lacks this provider.
+    let cause = "pvc-1 is unreadable (the value is encrypted by secretbox:v1:one)";
+    site.run(&format!("{}; {RUN}", store("volume.secretbox"))).failure(1, cause);
+    site.prints("bramble status -w json", &[cause]);
+    site.ok(&format!("rm -r {SSD}; {RESTORE}; grep second {SSD}/notes"));
 }
 
 #[test]

@@ -77,11 +77,15 @@ pub fn back_up_volumes() -> Result<()> {
     let claims = claims::read(&service).inspect_err(|why| {
         println_escaped!("Cannot read the store's volumes, so the last run's names apply: {why}.");
     });
+    let readable =
+        claims::check_are_readable(claims.as_deref().unwrap_or_default()).map_err(|why| {
+            failure(format!("{why}, so a volume outside {} may be unsaved", volumes.dir.display()))
+        });
     let claimed = claims.ok().map(|claims| volumes.claimed(&claims));
     let is_idle = list(&volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))?.is_empty();
     if is_idle && (k3s.role == Role::Absent || !restic::is_installed()) {
         println_escaped!("{} has no volumes to back up.", volumes.dir.display());
-        return Ok(());
+        return readable;
     }
     let restic = Restic::new(Repository::of(&service)?)?;
     volumes.excluded.extend(restic.repository.dir().map(Path::to_owned));
@@ -89,9 +93,10 @@ pub fn back_up_volumes() -> Result<()> {
         Catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
     })?;
     let job = Job { reserve: reserve(&restic.repository, &service), restic, volumes };
-    let result = job.gather(catalog, claimed, &service).and_then(|facts| job.run(&facts));
+    let facts = job.gather(catalog, claimed, readable.is_ok(), &service);
+    let result = facts.and_then(|facts| job.run(&facts));
     report::publish();
-    result
+    CommandError::all(result.err().into_iter().chain(readable.err()).collect())
 }
 
 fn list(volumes: &Volumes, claimed: &VolumeSet) -> Result<VolumeSet> {
@@ -99,15 +104,20 @@ fn list(volumes: &Volumes, claimed: &VolumeSet) -> Result<VolumeSet> {
 }
 
 impl Job {
-    /// `claimed` is `None` if the store does not respond.
+    /// `claimed` is `None` if the store does not respond. Unless all its volumes `are_readable`,
+    /// those of the last run still count.
     fn gather(
         &self,
         catalog: Catalog,
         claimed: Option<VolumeSet>,
+        are_readable: bool,
         service: &Service,
     ) -> Result<NightFacts> {
-        let knows_claims = claimed.is_some();
-        let claimed = claimed.unwrap_or_else(|| plan::last_claimed(&catalog.copies));
+        let knows_claims = claimed.is_some() && are_readable;
+        let mut claimed = claimed.unwrap_or_default();
+        if !knows_claims {
+            claimed = plan::last_claimed(&catalog.copies).into_iter().chain(claimed).collect();
+        }
         let page = probe::status_pages(&[service.local_target()], &service.tls).pop().flatten();
         let page: Option<Value> = page.and_then(|page| serde_json::from_slice(&page).ok());
         let history = page.as_ref().map(|page| &page["history"]);

@@ -1,14 +1,18 @@
 //! Reads from the store's PersistentVolumes where the files of each claim are.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use bramble_core::kube_value;
 use bramble_core::pb::etcdserverpb::RangeRequest;
+use bramble_core::plural::counted;
 use bramble_core::server::decode_object;
 use prost::Message;
 use serde::Deserialize;
 
 use super::{Volume, Volumes};
+use crate::board::model::k3s::api_server::known_keys;
 use crate::board::model::k3s::facts::prefix_request;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::model::remote::probe;
@@ -34,6 +38,8 @@ pub struct Claim {
     pub path: Option<PathBuf>,
     /// The nodes that have that directory. If there are none, any node may.
     pub nodes: Vec<String>,
+    /// The reason why its object cannot be read. It may then have any claim and any directory.
+    pub unreadable: Option<String>,
 }
 
 /// Declares the needed fields of a message of k8s.io/api, for both of the store's encodings.
@@ -81,11 +87,13 @@ message!(Requirement {
     #[prost(string, repeated, tag = "3")] values: Vec<String>,
 });
 
-/// The claims in the running service's store. It needs no quorum.
+/// The claims in the running service's store. It needs no quorum. A caller that relies on knowing
+/// all of them must also call [`check_are_readable`].
 pub fn read(service: &Service) -> Result<Vec<Claim>, String> {
     let mut client = probe::connect(&service.local_target().url, &service.tls)?;
     let mut request =
         RangeRequest { limit: PAGE_SIZE, ..prefix_request(PREFIX, RangeRequest::default()) };
+    let keys = LazyCell::new(|| known_keys(service));
     let mut claims = Vec::new();
     loop {
         let page = match client.call_blocking(&request, REQUEST_TIMEOUT) {
@@ -96,8 +104,14 @@ pub fn read(service: &Service) -> Result<Vec<Claim>, String> {
             }
             page => page.map_err(describe)?,
         };
-        claims
-            .extend(page.kvs.iter().filter_map(|row| parse(&row.key[PREFIX.len()..], &row.value)));
+        for row in &page.kvs {
+            let name = &row.key[PREFIX.len()..];
+            let decrypt = || keys.decrypt(&String::from_utf8_lossy(&row.key), &row.value);
+            claims.extend(match kube_value::unwrap(&row.value, decrypt) {
+                Ok(object) => parse(name, &object),
+                Err(cause) => Some(Claim::unreadable(name, cause.to_string())),
+            });
+        }
         match page.kvs.last() {
             Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
             _ => return Ok(claims),
@@ -105,7 +119,26 @@ pub fn read(service: &Service) -> Result<Vec<Claim>, String> {
     }
 }
 
+/// Fails with the cause if the object of one of the `claims` cannot be read.
+pub fn check_are_readable(claims: &[Claim]) -> Result<(), String> {
+    let mut unreadable =
+        claims.iter().filter_map(|claim| Some((&claim.name, claim.unreadable.as_ref()?)));
+    let Some((name, cause)) = unreadable.next() else { return Ok(()) };
+    Err(match unreadable.count() {
+        0 => format!("the PersistentVolume {name} is unreadable ({cause})"),
+        others => format!(
+            "{} are unreadable, such as {name} ({cause})",
+            counted(others + 1, "PersistentVolume")
+        ),
+    })
+}
+
 impl Claim {
+    fn unreadable(persistent_volume: &[u8], cause: String) -> Claim {
+        let name = String::from_utf8_lossy(persistent_volume).into_owned();
+        Claim { persistent_volume: name.clone(), name, unreadable: Some(cause), ..Claim::default() }
+    }
+
     pub fn may_be_on(&self, volumes: &Volumes) -> bool {
         let is_own =
             |node: &String| *node == volumes.node || Some(node) == volumes.node_with_id.as_ref();
@@ -126,13 +159,13 @@ impl Claim {
     }
 }
 
-/// Parses the stored `value` of the PersistentVolume `name`. Returns `None` for one that has never
+/// Parses the unwrapped `value` of the PersistentVolume `name`. Returns `None` for one that has never
 /// been claimed.
 pub fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
     let persistent_volume = String::from_utf8_lossy(name).into_owned();
     let volume = decode_object(value).or_else(|| serde_json::from_slice(value).ok());
     let Some(PersistentVolume { metadata, spec: Some(spec) }) = volume else {
-        return Some(Claim { name: persistent_volume, ..Claim::default() });
+        return Some(Claim::unreadable(name, "the value is malformed".to_owned()));
     };
     let annotations = metadata.unwrap_or_default().annotations;
     let claim = spec.claim_ref?;
@@ -149,6 +182,7 @@ pub fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
         is_provisioned: annotations.get(PROVISIONER.0).is_some_and(|name| name == PROVISIONER.1),
         path: directory.map(|directory| directory.path.into()),
         nodes: by_name.flat_map(|rule| rule.values).collect(),
+        unreadable: None,
     })
 }
 
@@ -167,12 +201,18 @@ mod tests {
             is_provisioned: false,
             path: Some("/srv/a".into()),
             nodes: vec!["pi2".into()],
+            unreadable: None,
         };
         assert_eq!(parse(b"pv", json), Some(expected));
         // The envelope, the spec, and its `claimRef`.
         let protobuf = b"k8s\0\x12\x10\x12\x0e\x22\x0c\x12\x04shop\x1a\x04data";
         assert_eq!(parse(b"pv", protobuf).unwrap().name, "shop/data");
         assert_eq!(parse(b"pv", br#"{"spec":{"nfs":{}}}"#), None);
-        assert_eq!(parse(b"pv", b"k8s:enc:aescbc:v1:key:...").unwrap().name, "pv");
+        let claims = [json, &b"junk"[..]].map(|value| parse(b"pv", value).unwrap());
+        assert_eq!(check_are_readable(&claims[..1]), Ok(()));
+        assert_eq!(
+            check_are_readable(&claims).unwrap_err(),
+            "the PersistentVolume pv is unreadable (the value is malformed)"
+        );
     }
 }

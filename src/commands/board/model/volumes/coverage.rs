@@ -118,6 +118,7 @@ pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeRepor
     let is_on_card =
         |path: &Path| point(path).is_none() || point(path) == point(&service.config.data_dir);
     let claims = if service.found.is_running() { claims::read(service)? } else { Vec::new() };
+    claims::check_are_readable(&claims)?;
     let mut listed = BTreeSet::new();
     if is_on_card(&volumes.dir) {
         let mut claimed = volumes.claimed(&claims);

@@ -16,7 +16,8 @@ use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files};
 use crate::board::model::prerequisites;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
-use crate::board::model::volumes::copies::Catalog;
+use crate::board::model::volumes::claims::Claim;
+use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::coverage::Saved;
 use crate::board::model::volumes::fill::{Filler, line_for_empty};
 use crate::board::model::volumes::repository::Repository;
@@ -41,6 +42,8 @@ pub struct VolumeRestore {
     has_k3s: bool,
     /// The consequences of a missing disk or link, or of a damaged snapshot, as clauses.
     risks: Vec<String>,
+    /// The reason why a volume without a copy may be missing from the `steps`.
+    unreadable: Option<String>,
 }
 
 impl VolumeRestore {
@@ -52,17 +55,29 @@ impl VolumeRestore {
         own.check_is_mounted("")?;
         let has_password = Path::new(PASSWORD).exists();
         let restic = has_password.then(|| Restic::new(Repository::of(service)?)).transpose()?;
-        let claims = claims::read(service).map_err(|why| {
+        let mut claims = claims::read(service).map_err(|why| {
             failure(format!("cannot read the store's volumes: {why}"))
                 .hint("see `sudo bramble status`")
         })?;
         let volumes = query.member.iter().fold(own.clone(), |own, node| own.of_other_node(node));
-        let claimed = volumes.claimed(&claims);
+        let mut claimed = volumes.claimed(&claims);
         let read = |restic| {
             with_elapsed("Reading the repository", || Catalog::read(restic, &volumes, &claimed))
         };
         let Catalog { copies, boards, has_unreadable } =
             restic.as_ref().map(read).transpose()?.unwrap_or_default();
+
+        // An unreadable PersistentVolume is not deleted, and its last copy tells its directory.
+        for SavedCopy { volume, .. } in &copies {
+            let is_its_object = |claim: &mut Claim| {
+                claim.unreadable.is_some()
+                    && volume.persistent_volume.as_ref() == Some(&claim.persistent_volume)
+            };
+            if claims.extract_if(.., is_its_object).count() > 0 {
+                claimed.entry(volume.name.clone()).or_insert_with(|| volume.clone());
+            }
+        }
+        let unreadable = claims::check_are_readable(&claims).err();
 
         let own = own.claimed(&claims);
         let saved = copies.iter().map(|copy| &copy.volume.name);
@@ -93,7 +108,7 @@ impl VolumeRestore {
             "a snapshot is damaged, so a volume may get an earlier copy than its last".to_owned()
         }));
         let VolumeFacts { query, awaited, .. } = facts;
-        Ok(VolumeRestore { restic, volumes, query, awaited, steps, has_k3s, risks })
+        Ok(VolumeRestore { restic, volumes, query, awaited, steps, has_k3s, risks, unreadable })
     }
 
     pub fn has_repository(&self) -> bool {
@@ -143,7 +158,7 @@ impl VolumeRestore {
 
     /// Reads the whole repository. Fails if it is damaged, or if a claimed volume could not return.
     pub fn verify(&self) -> Result<()> {
-        let mut errors = Vec::from_iter(self.lost());
+        let mut errors = Vec::from_iter(self.lost().into_iter().chain(self.unknown()));
         let is_unsaved = |step: &&VolumeStep| {
             step.copies.is_empty() && self.volumes.has_files(&step.volume.name)
         };
@@ -161,6 +176,12 @@ impl VolumeRestore {
             errors.extend(with_elapsed("Reading", check).err().map(|error| error.remedy(remedy)));
         }
         CommandError::all(errors)
+    }
+
+    /// The error for the unreadable PersistentVolumes, unless the query names one volume.
+    fn unknown(&self) -> Option<CommandError> {
+        let why = self.unreadable.as_ref()?;
+        self.query.name.is_none().then(|| failure(format!("{why}, so a volume may lack its files")))
     }
 
     /// Fills the volumes. Each that is left without some of its files makes the command fail.
@@ -211,7 +232,13 @@ impl VolumeRestore {
                 Awaited::end()?;
             }
         }
-        for error in self.in_doubt().into_iter().chain(self.lost()).chain(self.unfilled()) {
+        for error in self
+            .in_doubt()
+            .into_iter()
+            .chain(self.lost())
+            .chain(self.unfilled())
+            .chain(self.unknown())
+        {
             agreement.leave_undone(error);
         }
         Ok(())
