@@ -100,6 +100,11 @@ fn kubernetes_objects() {
 }
 
 #[test]
+fn kubernetes_values() {
+    replay_and_mutate("stored_value");
+}
+
+#[test]
 fn request_messages() {
     replay_and_mutate("requests");
 }

@@ -31,6 +31,7 @@ mod requests;
 mod roster;
 mod snapshot;
 mod sqlite;
+mod stored_value;
 mod tls;
 mod wal;
 mod yaml;
@@ -67,6 +68,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "roster", run: roster::run },
     Target { name: "snapshot", run: snapshot::run },
     Target { name: "sqlite", run: sqlite::run },
+    Target { name: "stored_value", run: stored_value::run },
     Target { name: "tls", run: tls::run },
     Target { name: "wal", run: wal::run },
     Target { name: "yaml", run: yaml::run },
