@@ -4,6 +4,7 @@
 mod provisioner;
 mod rounds;
 mod terminating;
+mod wrapped;
 
 use std::collections::BTreeMap;
 use std::path::Path;
