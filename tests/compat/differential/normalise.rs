@@ -151,6 +151,13 @@ pub fn elections(text: &str) -> String {
     PATTERN.replace_all(text, "$1<any>").into_owned()
 }
 
+/// Bramble may follow another patch release of 3.7. The cluster's version, `3.7.0`, remains.
+fn without_patch_release(text: &str) -> String {
+    static PATTERN: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\b3\.7\.[1-9][0-9]*").expect("a pattern"));
+    PATTERN.replace_all(text, "3.7.x").into_owned()
+}
+
 /// Renders an HTTP response without its date. For `/metrics`, only the headers and the presence of
 /// one metric are compared. For HEAD, Bramble always sends the length of the GET response, while Go
 /// does so only if it has generated the body.
@@ -170,7 +177,7 @@ pub fn http(method: &str, target: &str, response: http::Response) -> String {
     let body = if is_measured {
         format!("{}", response.body.contains("# TYPE etcd_server_has_leader gauge"))
     } else {
-        body
+        without_patch_release(&body)
     };
     format!("{} {headers:?}\n{body}\n", response.status)
 }
@@ -375,6 +382,7 @@ fn status(response: &mut StatusResponse) {
         (0, 0, 0, 0);
     // etcd sets its storage version some time after it starts.
     response.storage_version.clear();
+    response.version = without_patch_release(&response.version);
     // Go's protobuf text format uses one or two spaces between fields, depending on the build.
     for error in &mut response.errors {
         *error = error.replace("  ", " ");

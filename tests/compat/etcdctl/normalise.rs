@@ -46,6 +46,7 @@ const RULES: &[Rule] = &[
         "Bramble may follow another patch release of 3.7",
     ),
     (r"([|│] *)3\.7\.[0-9]+( *[|│])", "$1<version>$2", "the same, in tables"),
+    (r"([0-9a-f], )3\.7\.[1-9][0-9]*,", "$1<version>,", "the same, in lines"),
     (r"took[ =]+[0-9.]+(ns|µs|ms|s)", "took <time>", "time"),
     (r#"("[tT]ook" ?: ?)"?[0-9.]+(ns|µs|ms|s)"?"#, "$1<time>", "time"),
     (r"([|│] *(true|false) *[|│] *)[0-9.]+(ns|µs|ms|s)", "$1<time>", "time, in tables"),
