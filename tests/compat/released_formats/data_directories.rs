@@ -11,6 +11,7 @@ use super::{add_user, assert_user_is_confined, describe, describe_auth};
 use crate::support::corruption::db_path;
 use crate::support::dataset::populate;
 use crate::support::requests::{Revision as _, enable_auth, key, put};
+use crate::support::snapshot::Snapshot;
 use crate::support::{Client, Server, fixtures, under_test};
 
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another
@@ -99,6 +100,21 @@ fn gap_of_a_power_cut_stays_a_gap() {
     let is_readable = |revision| client.try_call(&RangeRequest { revision, ..key("a") }).is_ok();
     let revisions = [gap_end - 1_000_000, gap_end - 999_999, gap_end - 1, gap_end];
     assert_eq!(revisions.map(is_readable), [true, false, false, true]);
+}
+
+#[test]
+fn copy_of_a_checkpoint_is_refused_only_if_it_records_a_running_member() {
+    let dir = tempfile::tempdir().unwrap();
+    fixtures::unpack("stopped-at1", dir.path());
+    fixtures::unpack("fc0397bc-64bit-auth-clean", dir.path());
+    let restore = |file: &str| {
+        let copy = Snapshot::with_bytes(&fs::read(dir.path().join(file)).unwrap());
+        copy.restore_with(&under_test(), &Server::builder().prepare(), &["--skip-hash-check"])
+    };
+    restore("copies/running.db").failure(1, "a member that was running");
+    let stopped = restore("copies/stopped.db");
+    assert!(stopped.code == Some(0) && !stopped.stderr.contains("hour"), "{stopped:?}");
+    restore("member/snap/db").failure(0, "Unless the member had been stopped cleanly");
 }
 
 /// The checkpoint's first flash page is destroyed, so the member starts only if it can still read
