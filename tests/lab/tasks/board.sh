@@ -18,6 +18,20 @@ task_quick_start() {
     check_healthy
 }
 
+# A job that stops k3s, or that reads the card after a shutdown, finds the last write in server/db.
+check_copy_is_current() {
+    local find='sudo bramble registry get --backup /var/lib/rancher/k3s/server/db/bramble-backup.db.gz cm'
+    create_objects before-stop 1
+    on pi1 "sudo systemctl stop k3s; $find before-stop/item-1; sudo systemctl start k3s"
+    create_objects before-shutdown 1
+    # After the boot, the job would renew the copy too.
+    on pi1 'sudo systemctl mask bramble-files.service'
+    reboot_board pi1
+    on pi1 "$find before-shutdown/item-1; sudo systemctl unmask bramble-files.service"
+    reboot_board pi1
+    check_data
+}
+
 # Upgrades one board or three. The backups gain the token without a command.
 task_upgrade() {
     local board
@@ -31,6 +45,8 @@ task_upgrade() {
         install_package laptop
         check_uses_own_member "${members[@]}"
         rehearsed laptop 'bramble cluster renew --ssh'
+    else
+        check_copy_is_current
     fi
     until_true "the newest backup has k3s's token" backup_has_token pi1 /mnt/usb/bramble
     check_healthy
