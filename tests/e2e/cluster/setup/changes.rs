@@ -109,7 +109,7 @@ fn remove_can_be_repeated_and_keeps_one_board() {
     for _ in 0..2 {
         let output = cluster(dir, "remove", &["pi1"]).success();
         let disable = "192.0.2.1 systemctl disable --now bramble";
-        let redirect = "192.0.2.1 install /etc/bramble-cluster --remove pi1";
+        let redirect = "192.0.2.1 install pi1 --remove pi1";
         assert_eq!(
             steps(&output),
             [
@@ -120,7 +120,7 @@ fn remove_can_be_repeated_and_keeps_one_board() {
             ]
         );
         assert!(
-            output.contains("neither may fail") && output.contains("bramble cluster revoke pi1"),
+            output.contains("neither may fail") && output.contains("revokes the keys of pi1"),
             "{output}"
         );
         assert!(roster(dir).ends_with("\npi2=192.0.2.2\npi3=192.0.2.3\n"));

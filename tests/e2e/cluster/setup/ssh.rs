@@ -145,7 +145,11 @@ fn ssh_takes_the_printed_steps() {
         let before = files(&rig.path(WORKSPACE));
         assert!(rig.run(&format!("{command} --ssh --dry-run")).success().contains("Would install"));
         assert_eq!(files(&rig.path(WORKSPACE)), before, "{command}");
-        let printed = steps(&rig.run(command).success());
+        let mut printed = steps(&rig.run(command).success());
+        if command.starts_with("remove") {
+            // This step is only for a server with accepted keys, and these boards show none.
+            assert_eq!(printed.remove(0), "pi4 install pi4 --remove pi4");
+        }
         assert!(rig.take("steps.log").is_empty() && !printed.is_empty());
         let output = rig.run(&format!("{command} --ssh"));
         // These boards take no invitation.
