@@ -36,7 +36,10 @@ fn switch_off(cluster: &mut Cluster) {
 }
 
 fn corrupt_checkpoint(cluster: &Cluster, member: Id) {
-    assert!(corrupt_text(&db_path(cluster.server(member).data_dir()), VALUE) > 0);
+    let db = db_path(cluster.server(member).data_dir());
+    assert!(corrupt_text(&db, VALUE) > 0);
+    // The row may be in the first pages, whose copy would repair it.
+    corrupt_text(&db.with_extension("head"), VALUE);
 }
 
 fn copy(from: &Path, to: &Path) {

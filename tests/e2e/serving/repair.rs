@@ -33,7 +33,8 @@ fn fill(server: &Server) {
 /// A running member whose WAL, as after a day, does not reach back to the first write.
 fn restored_member() -> Server {
     let source = Server::start();
-    source.client().call(&put("restored", "only in the checkpoint"));
+    // A small checkpoint would fit into `db.head`, and could be rebuilt from that alone.
+    source.client().call(&put("restored", "only in the checkpoint".repeat(1000)));
     let mut server = Server::builder().prepare();
     Snapshot::own(&source).restore_with(&under_test(), &server, &[]).success();
     server.restart();
