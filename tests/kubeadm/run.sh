@@ -20,7 +20,7 @@
 #   damaged checkpoint under the same id.
 # - `bad-card`: The first of three nodes keeps its API server, elections and containers while its card stalls with reads or is full,
 #   as a follower and as the leader.
-# - `switch`, `switch-three`: One and three nodes change from etcd 3.7.3 to Bramble and back.
+# - `switch`, `switch-three`: One and three nodes change from etcd 3.7 to Bramble and back.
 # - `upgrade`: A new image tag, then `kubeadm upgrade` from 1.33.4 to 1.34.3; kubeadm's copy of the data directory is intact.
 # - `wear`: Runs only if it is named, and measures what the whole node writes.
 #

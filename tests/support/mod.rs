@@ -34,6 +34,9 @@ pub mod wall_clock;
 pub mod wire;
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
+
+use regex_lite::Regex;
 
 pub use certs::Certs;
 pub use etcdctl::{Etcdctl, Version};
@@ -78,4 +81,11 @@ pub fn under_test() -> PathBuf {
         || PathBuf::from(env!("CARGO_BIN_EXE_bramble-under-test")),
         |path| tidy::root().join(path),
     )
+}
+
+/// Bramble may follow another patch release of 3.7. The cluster's version, `3.7.0`, remains.
+pub fn without_patch_release(text: &str) -> String {
+    static PATTERN: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\b3\.7\.[1-9][0-9]*").expect("a pattern"));
+    PATTERN.replace_all(text, "3.7.x").into_owned()
 }

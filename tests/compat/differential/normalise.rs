@@ -31,7 +31,7 @@ use prost_reflect::{DynamicMessage, Value};
 use regex_lite::Regex;
 
 use super::method::Method;
-use crate::support::{Code, Status, http};
+use crate::support::{Code, Status, http, without_patch_release};
 
 /// The status message without decoder-specific details. The servers need only agree that decoding
 /// failed.
@@ -149,13 +149,6 @@ pub fn elections(text: &str) -> String {
     static PATTERN: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r#"(\b(raft_?term|leader)"?: ?"?)[0-9]+"#).expect("a pattern"));
     PATTERN.replace_all(text, "$1<any>").into_owned()
-}
-
-/// Bramble may follow another patch release of 3.7. The cluster's version, `3.7.0`, remains.
-fn without_patch_release(text: &str) -> String {
-    static PATTERN: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"\b3\.7\.[1-9][0-9]*").expect("a pattern"));
-    PATTERN.replace_all(text, "3.7.x").into_owned()
 }
 
 /// Renders an HTTP response without its date. For `/metrics`, only the headers and the presence of

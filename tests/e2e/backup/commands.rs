@@ -9,6 +9,7 @@ use bramble::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use super::*;
 use crate::support::dataset::dump;
 use crate::support::requests::*;
+use crate::support::without_patch_release;
 
 pub fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -51,11 +52,8 @@ fn etcdutl_alias_accepts_etcdutl_arguments() {
     let snapshot = Snapshot::of(&populated(under_test()));
     let [etcdutl, data] = ["etcdutl", "data"].map(|name| snapshot.dir.path().join(name));
     symlink(under_test(), &etcdutl).unwrap();
-    assert!(
-        run(&etcdutl, &["version"])
-            .success()
-            .starts_with(&run(&oracle("etcdutl"), &["version"]).success())
-    );
+    let version = |program: &Path| without_patch_release(&run(program, &["version"]).success());
+    assert!(version(&etcdutl).starts_with(&version(&oracle("etcdutl"))));
     let restore =
         ["--timeout=1s", "--data-dir", text(&data), "snapshot", "restore", &snapshot.path];
     for wrong in [
