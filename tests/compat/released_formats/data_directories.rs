@@ -108,7 +108,8 @@ fn copy_of_a_checkpoint_is_refused_only_if_it_records_a_running_member() {
     fixtures::unpack("stopped-at1", dir.path());
     fixtures::unpack("fc0397bc-64bit-auth-clean", dir.path());
     let restore = |file: &str| {
-        let copy = Snapshot::with_bytes(&fs::read(dir.path().join(file)).unwrap());
+        let copy = Snapshot::unwritten();
+        fs::copy(dir.path().join(file), &copy.path).unwrap();
         copy.restore_with(&under_test(), &Server::builder().prepare(), &["--skip-hash-check"])
     };
     restore("copies/running.db").failure(1, "a member that was running");
