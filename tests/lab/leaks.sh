@@ -15,7 +15,9 @@ check_new_objects() {
     local filer=http://$HOST_ADDRESS:8888
     local path bytes status
     while read -r path bytes; do
-        if ((bytes == 0)); then
+        if [[ $path == */volumes ]]; then
+            : # restic encrypts that in a format of its own.
+        elif ((bytes == 0)); then
             check_new_objects "$path"
         elif ! grep -qsxF "$path" "$box/checked"; then
             status=$(curl --noproxy '*' -s --retry 3 --retry-all-errors --range 0-20 -o "$box/start" -w '%{http_code}' "$filer$path")

@@ -53,4 +53,5 @@ pub use commands::{brief_help, first_word, is_command, run};
 pub use crate::board::machine::environment;
 pub use crate::board::model::k3s::keyring::Keyring;
 pub use crate::board::model::pki::roster;
+pub use crate::board::model::volumes::{copies as volume_copies, settings as restic_settings};
 pub use crate::registry::{decode, render};

@@ -14,12 +14,12 @@ use crate::terminal::Consent;
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     example = "sudo {command_name}\nsudo {command_name} --at 10m\nsudo {command_name} /mnt/backup --dry-run\n\
-               sudo {command_name} s3://bucket/home --identity key.txt\nsudo {command_name} --volumes\nsudo {command_name} --volumes shop/data --at 48h",
+               sudo {command_name} s3://bucket/home --identity key.txt\nsudo {command_name} --volumes\nsudo {command_name} --volumes shop/data photos/cat.jpg --at 48h",
     note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
 )]
 pub struct Restore {
     /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the
-    /// service's backups); with --volumes, one NAMESPACE/CLAIM
+    /// service's backups); with --volumes, one NAMESPACE/CLAIM, and any one path within it
     #[argh(positional, arg_name = "[file|dir|url]")]
     source: Vec<String>,
     /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m); with
@@ -42,7 +42,8 @@ pub struct Restore {
     /// do not put back the Kubernetes files that the backup carries
     #[argh(switch)]
     no_files: bool,
-    /// restore no store, but fill the missing or empty local volumes from restic's repository
+    /// restore no store, but fill the missing or empty local volumes from restic's repository;
+    /// a named one that has files gets its copy beside it
     #[argh(switch)]
     volumes: bool,
     /// check the backup and show the plan, but change nothing
@@ -62,8 +63,13 @@ impl Run for Restore {
         let source = match &self.source[..] {
             [] => None,
             [argument] if !argument.is_empty() => Some(argument.clone()),
+            [claim, path] if self.volumes && !claim.is_empty() && !path.is_empty() => {
+                Some(claim.clone())
+            }
             _ if self.volumes => {
-                return Err(Exit::bad_args("--volumes takes one NAMESPACE/CLAIM, or none"));
+                return Err(Exit::bad_args(
+                    "--volumes takes at most one NAMESPACE/CLAIM, and one path within it",
+                ));
             }
             _ => {
                 return Err(Exit::bad_args(
@@ -92,7 +98,13 @@ impl Run for Restore {
                     "--volumes takes only a NAMESPACE/CLAIM, and finds the repository itself",
                 ));
             }
-            let query = VolumeQuery { name: source, at: at.map(|(at, _)| at), member: self.member };
+            let query = VolumeQuery {
+                name: source,
+                path: self.source.get(1).cloned(),
+                at: at.map(|(at, _)| at),
+                member: self.member,
+                is_refill: false,
+            };
             return Ok(restore::volumes(query, self.no_resume, &invocation)?);
         }
         let identities = read_identities(&self.identity)?;

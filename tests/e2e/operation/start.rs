@@ -80,8 +80,8 @@ impl Start {
 
 /// Leaves a server with only the package and its disks.
 pub fn wipe_card(site: &Site, number: u8) {
-    let script = "./k3s uninstall; systemctl stop bramble
-        rm -rf /var/lib/* /etc/bramble-* /etc/default/bramble /etc/systemd/system/* /run/bramble-*; systemctl daemon-reload";
+    let script = "[ ! -e /etc/systemd/system/k3s.service ] || ./k3s uninstall; systemctl stop bramble
+        rm -rf /etc/rancher /var/lib/* /etc/bramble-* /etc/default/bramble /etc/systemd/system/* /run/bramble-*; systemctl daemon-reload";
     site.run_on(number, &format!("{script}; {INSTALL_PACKAGE}")).success();
 }
 

@@ -135,7 +135,7 @@ fn system_slow_paths_come_from_all_pages_of_the_persistent_volumes() {
 fn system_slow_another_board_restores_a_named_copy_and_overwrites_nothing() {
     let Some(site) = boot_claimed() else { return };
     site.ok(&format!("echo first >{PHOTO}; {RUN}; echo second >{PHOTO}; {RUN}"));
-    site.run(&format!("{RESTORE} shop/data --at 1")).failure(1, "overwrites no file");
+    site.run(&format!("{RESTORE} --at 1")).failure(1, "overwrites no file");
     let node = site.ok("hostname");
     site.ok(&format!(
         "grep second {PHOTO}; rm -r {DIR}; echo node-name: pi9 >/etc/rancher/k3s/config.yaml"
@@ -144,6 +144,62 @@ fn system_slow_another_board_restores_a_named_copy_and_overwrites_nothing() {
     site.refuses(&format!("{RESTORE} shop/typo --member {node}"), 1, "has no copy");
     site.ok(&format!("{RESTORE} shop/data --at 1 --member {node}"));
     assert_eq!(site.ok(&format!("cat {PHOTO}")), "first\n");
+}
+
+#[test]
+fn system_restore_takes_the_newest_or_the_named_copy_and_goes_beside_files() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok(&format!(
+        "echo first >{PHOTO}; install -D k3s {DIR}/cache/big; touch {DIR}/cache/.nobackup; {RUN}"
+    ));
+    site.prints("bramble status", &["1 of 1 saved", "without cache in shop/data"]);
+    site.ok(&format!(
+        "echo second >{PHOTO}; {RESTORE} shop/data photo --at 1; grep second {PHOTO}"
+    ));
+    assert_eq!(site.ok(&format!("cd {DIR}.bramble-copy-1; ls -A; cat photo")), "photo\nfirst\n");
+    site.run(&format!("{RESTORE} shop/data typo")).failure(1, "has no typo");
+
+    // The newest copy has every file but one.
+    wrap_restic(&site, r#"exec setpriv --bounding-set=-dac_override,-dac_read_search $real "$@""#);
+    site.run(&format!("install -m 0 k3s {DIR}/bad; {RUN}")).failure(1, "could not read");
+    site.eventually("bramble status | grep '0 of 1 saved; not shop/data (last copy incomplete)$'");
+    site.run(&format!("rm -r /run/bin/restic {DIR}; {RESTORE}")).failure(1, "shop/data --at 1");
+    assert_eq!(site.ok(&format!("cat {PHOTO}; ls -A {DIR}/cache")), "second\n.nobackup\n");
+
+    // The claim has got a new volume, which is a disk of its own.
+    let new = format!("{STORAGE}/pvc-2");
+    let volume = persistent_volume("data", &new, &site.ok("hostname").trim().to_lowercase());
+    site.ok(&format!(
+        "rm -r {DIR}; bramble del /registry/persistentvolumes/data; bramble put /registry/persistentvolumes/next '{volume}'"
+    ));
+    site.run(RESTORE).failure(1, "no copy fits shop/data");
+    site.ok(&format!(
+        "mkdir {new}; mount -t tmpfs none {new}; mkdir {new}/lost+found; chmod 755 {STORAGE}"
+    ));
+    site.ok(&format!("{RESTORE} shop/data --at 1"));
+    assert_eq!(site.ok(&format!("cat {new}/photo; stat -c %a {STORAGE}")), "first\n700\n");
+}
+
+#[test]
+fn system_restore_that_has_begun_keeps_its_copy_and_a_rewind_fills_too() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok(&format!("{RUN}; rm {PHOTO}"));
+    wrap_restic(&site, r#"case "$*" in *" restore "*) exit 1 ;; esac; exec $real "$@""#);
+    site.run(RESTORE).failure(1, "cannot restore shop/data");
+    site.ok(&format!("rm /run/bin/restic; {RUN}; bramble snapshot save before.db"));
+    site.ok(&format!("bramble del /registry/persistentvolumes/data; rm -r {DIR}"));
+    site.ok(&format!("bramble restore before.db --yes; cmp k3s {PHOTO}"));
+    site.ok(&format!("systemctl stop bramble; rm -r {DIR}; {RESTORE}; cmp k3s {PHOTO}"));
+    site.ok("test ! -e /var/lib/bramble-remaining-1.volumes");
+}
+
+#[test]
+fn system_slow_volume_that_does_not_fit_expires_its_oldest_copies() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok("fallocate -l $(($(df -m --output=avail /mnt/usb | tail -n 1) - 200))M /mnt/usb/other");
+    site.ok(&format!("for day in 1 2 3 4 5; do head -c 20M /dev/urandom >{PHOTO}; {RUN}; done"));
+    site.ok(&format!("mv {DIR} kept; {RESTORE}; cmp kept/photo {PHOTO}"));
+    site.run(&format!("{RESTORE} shop/data --at 1")).failure(1, "needs a copy");
 }
 
 /// A cgroup that only this test uses.

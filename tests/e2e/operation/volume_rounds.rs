@@ -1,5 +1,9 @@
 //! Mixes nights, extra runs, wrong clocks, read errors, damaged packs, deleted claims, swapped disks,
-//! dead cards and other jobs' snapshots at random, with the real restic, and compares the board with a model after each event. `SEED` replays a run.
+//! dead cards, other jobs' snapshots, and changes of names and settings at random, with the real restic.
+//! `SEED` replays a run.
+//!
+//! After each event, the board must agree with a model. And if its status says that a volume is saved,
+//! a second board must get exactly that copy's files from a copy of the destination alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +12,8 @@ use serde_json::Value;
 use super::site::Site;
 use super::start::{Start, wipe_card};
 use super::volumes::{
-    RESTIC, RESTORE, RUN, claim, damage_file, has_restic, warns_of_volumes, wrap_restic,
+    PASSWORD, RESTIC, RESTORE, RUN, SETTINGS, damage_file, has_restic, persistent_volume,
+    warns_of_volumes, wrap_restic,
 };
 use crate::support::command::Output;
 use crate::support::random::Random;
@@ -19,6 +24,7 @@ use crate::support::wall_clock::WallClock;
 const STORAGE: &str = "/mnt/ssd/storage";
 const RECORD: &str = "/var/lib/bramble-remaining-1.volumes";
 const MAX_VOLUMES: usize = 3;
+const EVENTS: u64 = 22;
 const EVENTS_PER_ROUND: usize = 3;
 /// The first night, in days from now. A wrong clock stays after the certificates' start.
 const FIRST_DAY: i64 = 400;
@@ -42,6 +48,9 @@ struct Model {
     /// The claims that were ever created.
     created: usize,
     claims: Vec<String>,
+    /// The name of the Node, and the prefix of the PersistentVolumes' names.
+    node: String,
+    prefix: String,
     files: Files,
     /// The last complete copies.
     saved: Files,
@@ -59,7 +68,7 @@ impl Model {
     fn boot(random: Random) -> Option<Model> {
         let site = Start::Switched.boot().filter(has_restic)?;
         wrap_restic(&site, WRAPPER);
-        site.ok(&format!("mkdir {STORAGE}; echo default-local-storage-path: {STORAGE} >/etc/rancher/k3s/config.yaml"));
+        site.ok(&format!("mkdir {STORAGE}"));
         site.ok("bramble backup /mnt/usb");
         let mut model = Model {
             site,
@@ -69,6 +78,8 @@ impl Model {
             nights: 0,
             created: 0,
             claims: Vec::new(),
+            node: "pi1".into(),
+            prefix: String::new(),
             files: Files::new(),
             saved: Files::new(),
             awaited: None,
@@ -76,6 +87,7 @@ impl Model {
             saved_in: BTreeMap::new(),
             foreign: Vec::new(),
         };
+        model.configure(STORAGE);
         model.claim();
         model.night(0);
         Some(model)
@@ -94,9 +106,91 @@ impl Model {
     fn claim(&mut self) {
         let name = format!("pvc-{}", self.created);
         self.created += 1;
-        claim(&self.site, &name, &format!("{STORAGE}/{name}"));
         self.write(&name);
         self.claims.push(name);
+        self.store_claims();
+    }
+
+    /// Replaces the store's PersistentVolumes. The backup stands for the next piece of the log.
+    fn store_claims(&self) {
+        self.site.ok("bramble del --prefix /registry/persistentvolumes/");
+        for name in &self.claims {
+            let volume = persistent_volume(name, &format!("{STORAGE}/{name}"), &self.node);
+            self.site.ok(&format!(
+                "bramble put /registry/persistentvolumes/{}{name} '{volume}'",
+                self.prefix
+            ));
+        }
+        self.site.ok("bramble backup");
+    }
+
+    fn configure(&self, storage: &str) {
+        self.site.ok(&format!(
+            "printf '%s\\n' 'default-local-storage-path: {storage}' 'node-name: {}' >/etc/rancher/k3s/config.yaml",
+            self.node
+        ));
+    }
+
+    /// Whether every volume has its own files, so that a night saves them all.
+    fn is_settled(&self) -> bool {
+        self.awaited.is_none() && self.files.len() == self.claims.len()
+    }
+
+    /// Each claim gets a PersistentVolume with another name, for the same directory.
+    fn rebind(&mut self) {
+        self.prefix.push('n');
+        self.store_claims();
+    }
+
+    /// The copies of deleted claims stay with the old name.
+    fn rename_board(&mut self) {
+        self.node.push('x');
+        self.configure(STORAGE);
+        self.store_claims();
+        self.deleted.clear();
+    }
+
+    /// The existing volumes stay where they are.
+    fn change_storage_dir_for_a_night(&mut self) {
+        self.configure("/mnt/ssd/other");
+        self.site.ok("bramble backup");
+        self.check();
+        self.night(0);
+        self.check();
+        self.configure(STORAGE);
+        self.site.ok("bramble backup");
+    }
+
+    /// No copy may count between each of these `changes` and the night that follows it.
+    fn change_settings(&mut self, changes: &[&str]) {
+        for change in changes {
+            self.use_volumes();
+            self.site.ok(change);
+            self.saved.clear();
+            self.check();
+            self.night(0);
+            self.check();
+        }
+    }
+
+    fn change_repository(&mut self) {
+        let name = format!("echo RESTIC_REPOSITORY=/mnt/usb/second-{} >{SETTINGS}", self.day);
+        self.change_settings(&[&name, &format!("rm {SETTINGS}")]);
+    }
+
+    fn change_password(&mut self) {
+        let day = self.day;
+        self.change_settings(&[&format!(
+            "echo {day} >new; {RESTIC} key passwd --new-password-file new; cat new >{PASSWORD}"
+        )]);
+    }
+
+    /// The volumes' job goes on, but a new card would not find its copies.
+    fn pause_backups(&mut self) {
+        self.site.ok("bramble backup --off --yes");
+        self.night(0);
+        until("no copy counts", || self.counted().is_empty().then_some(()));
+        self.site.ok("bramble backup /mnt/usb --yes");
     }
 
     /// The provisioner removes the files too.
@@ -105,9 +199,8 @@ impl Model {
             return;
         }
         let name = self.claims.remove(self.random.below(self.claims.len() as u64) as usize);
-        self.site.ok(&format!(
-            "rm -rf {STORAGE}/{name}; bramble del /registry/persistentvolumes/{name}"
-        ));
+        self.site.ok(&format!("rm -rf {STORAGE}/{name}"));
+        self.store_claims();
         self.files.remove(&name);
         if let Some(text) = self.saved.remove(&name) {
             self.deleted.insert(name.clone(), (text, self.saved_in[&name]));
@@ -133,11 +226,11 @@ impl Model {
         self.site.run(&format!("env NO_FAKE_STAT=1 {} {RUN}", variables.join(" ")))
     }
 
-    /// Takes it that the last run has saved every volume but the `failed` one.
-    fn note_run(&mut self, failed: Option<&String>) {
+    /// Takes it that the last run has saved every volume that is not awaited.
+    fn note_run(&mut self) {
         self.nights += 1;
         for (name, text) in &self.files {
-            if self.awaited.iter().all(|names| !names.contains(name)) && Some(name) != failed {
+            if self.awaited.iter().all(|names| !names.contains(name)) {
                 self.saved.insert(name.clone(), text.clone());
                 self.saved_in.insert(name.clone(), self.nights);
             }
@@ -147,7 +240,7 @@ impl Model {
     fn night(&mut self, clock_error: i64) {
         self.day += 1 + self.random.below(3) as i64;
         self.run_job(clock_error).success();
-        self.note_run(None);
+        self.note_run();
     }
 
     /// The ids of the complete copies.
@@ -163,29 +256,25 @@ impl Model {
         let before = self.complete_copies();
         self.use_volumes();
         self.run_job(0).success();
-        self.note_run(None);
+        self.note_run();
         assert!(self.complete_copies().is_superset(&before));
     }
 
-    /// Only the volume with the unreadable file keeps its earlier copy.
+    /// Only the volume with the unreadable file does not count, until the next night.
     fn night_with_read_error(&mut self) {
-        let Some(name) = self.files.keys().find(|name| self.saved.contains_key(*name)).cloned()
-        else {
-            return;
-        };
+        let name = self.claims[0].clone();
         self.day += 1;
         self.site.ok(&format!("install -m 0 k3s {STORAGE}/{name}/bad"));
         self.run_job(0).failure(1, "could not read");
         self.site.ok(&format!("rm {STORAGE}/{name}/bad"));
-        self.note_run(Some(&name));
+        self.note_run();
+        self.saved.remove(&name);
+        self.check();
+        self.night(0);
     }
 
-    /// The nights find the damage, and the next run mends it. A pack may hold any volume's files, so
-    /// this needs them all.
+    /// The nights find the damage, and the next run mends it.
     fn damage_pack(&mut self) {
-        if self.awaited.is_some() || self.files.len() < self.claims.len() {
-            return;
-        }
         self.night(0);
         damage_file(&self.site, &format!("{STORAGE}/{}/file", self.claims[0]));
         let failure = (0..32).find_map(|_| {
@@ -283,14 +372,15 @@ impl Model {
         self.restore(RESTORE);
     }
 
-    fn read_files(&self) -> Files {
-        let lines = self.site.ok(&format!("mkdir -p {STORAGE}; cd {STORAGE}; grep -r . || true"));
+    fn read_files(&self, board: u8) -> Files {
+        let script = format!("mkdir -p {STORAGE}; cd {STORAGE}; grep -r . || true");
+        let lines = self.site.run_on(board, &script).success();
         let pairs = lines.lines().map(|line| line.split_once("/file:").expect(line));
         pairs.map(|(name, text)| (name.to_owned(), text.to_owned())).collect()
     }
 
     fn check(&self) {
-        assert_eq!(self.read_files(), self.files);
+        assert_eq!(self.read_files(1), self.files);
         for id in &self.foreign {
             self.site.ok(&format!("ls /mnt/usb/volumes/snapshots/{id}*"));
         }
@@ -298,13 +388,37 @@ impl Model {
         until("the status agrees on the remaining step", || {
             (warns_of_volumes(&self.site) == self.awaited.is_some()).then_some(())
         });
+        let counted = until("the status counts no volume without a copy", || {
+            Some(self.counted())
+                .filter(|names| names.iter().all(|name| self.saved.contains_key(name)))
+        });
+        if !counted.is_empty() {
+            self.rehearse(&counted);
+        }
+    }
+
+    /// The volumes that the status calls saved.
+    fn counted(&self) -> Vec<String> {
         let status = self.volumes();
         let unsaved = status["unsaved"].as_array().unwrap();
-        for name in self.claims.iter().filter(|name| !self.saved.contains_key(*name)) {
-            assert!(
-                unsaved.iter().any(|volume| volume["name"] == format!("shop/{name}")),
-                "{name}: {status}"
-            );
+        let is_saved =
+            |name: &&String| unsaved.iter().all(|volume| volume["name"] != format!("shop/{name}"));
+        self.claims.iter().filter(is_saved).cloned().collect()
+    }
+
+    /// The second board becomes a new card, with a copy of the backup disk.
+    fn rehearse(&self, counted: &[String]) {
+        wipe_card(&self.site, 2);
+        // The log may grow meanwhile, for which tar exits with 1.
+        let send = "enter pi1 'tar -C /mnt/usb -c . || test $? = 1'";
+        let receive = "enter pi2 'rm -rf /mnt/usb/* /mnt/ssd/*; tar -C /mnt/usb -x'";
+        self.site.boards.sh(&format!("{send} | {receive}")).success();
+        let output = self.site.run_on(2, "bramble restore /mnt/usb --yes");
+        let said = format!("{}{}", output.text(), output.stderr);
+        assert!(output.code == Some(0) || counted.len() < self.claims.len(), "{said}");
+        let files = self.read_files(2);
+        for name in counted {
+            assert_eq!(files.get(name), self.saved.get(name), "{name}: {said}");
         }
     }
 
@@ -313,40 +427,51 @@ impl Model {
         self.site
             .ok(&format!("mv {STORAGE} {STORAGE}.real; [ ! -e {RECORD} ] || mv {RECORD} record"));
         self.site.run(RESTORE);
-        assert_eq!(self.read_files(), self.saved);
+        assert_eq!(self.read_files(1), self.saved);
         let mut recent =
             self.deleted.iter().filter(|(_, copy)| self.nights - copy.1 <= NIGHTS_AFTER_DELETION);
         if let Some((name, (text, _))) = recent.next() {
             self.site.ok(&format!("{RESTORE} shop/{name}"));
-            assert_eq!(self.read_files()[name], *text);
+            assert_eq!(self.read_files(1)[name], *text);
         }
         self.site.ok(&format!(
             "rm -r {STORAGE}; mv {STORAGE}.real {STORAGE}; [ ! -e record ] || mv record {RECORD}"
         ));
     }
 
+    fn take_event(&mut self, event: u64) {
+        self.use_volumes();
+        println!("day {}: event {event}, awaiting {:?}", self.day, self.awaited);
+        match event {
+            0 | 1 => self.night(0),
+            2 => self.night(300),
+            3 => self.night(-300),
+            4 => self.night_and_extra_run(),
+            5 => self.delete_claim(),
+            6 => self.swap_disk(),
+            7 => self.other_job(),
+            8 => self.rebind(),
+            9..12 => {
+                let keeps_disk = self.happens(2);
+                self.lose_card(keeps_disk, event == 9);
+            }
+            12..15 => self.take_step(),
+            _ if !self.is_settled() => self.take_step(),
+            15 => self.night_with_read_error(),
+            16 => self.damage_pack(),
+            17 => self.rename_board(),
+            18 => self.change_storage_dir_for_a_night(),
+            19 => self.change_repository(),
+            20 => self.change_password(),
+            _ => self.pause_backups(),
+        }
+        self.check();
+    }
+
     fn round(&mut self) {
         for _ in 0..EVENTS_PER_ROUND {
-            self.use_volumes();
-            let event = self.random.below(16);
-            println!("day {}: event {event}, awaiting {:?}", self.day, self.awaited);
-            match event {
-                0 | 1 => self.night(0),
-                2 => self.night(300),
-                3 => self.night(-300),
-                4 => self.night_and_extra_run(),
-                5 => self.night_with_read_error(),
-                6 => self.damage_pack(),
-                7 => self.delete_claim(),
-                8 => self.swap_disk(),
-                9 => self.other_job(),
-                10..13 => self.take_step(),
-                _ => {
-                    let keeps_disk = self.happens(2);
-                    self.lose_card(keeps_disk, event == 13);
-                }
-            }
-            self.check();
+            let event = self.random.below(EVENTS);
+            self.take_event(event);
         }
         self.check_copies();
     }
@@ -361,7 +486,16 @@ fn run(random: Random, rounds: usize) {
 
 #[test]
 fn system_volumes_survive_random_events() {
-    run(Random::from_seed(1), 3);
+    run(Random::from_seed(1), 2);
+}
+
+#[test]
+fn system_slow_volumes_survive_each_change_of_names_and_settings() {
+    let Some(mut model) = Model::boot(Random::from_seed(1)) else { return };
+    for event in [8, 17, 18, 19, 20, 21, 15] {
+        model.take_event(event);
+    }
+    model.check_copies();
 }
 
 #[test]

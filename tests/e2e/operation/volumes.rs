@@ -10,8 +10,8 @@ use crate::support::wait::until;
 pub const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
 pub const RESTORE: &str = "bramble restore --volumes";
 pub const STORAGE: &str = "/var/lib/rancher/k3s/storage";
-const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
-const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
+pub const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
+pub const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 pub const RUN: &str = "bramble backup --volumes";
 const WANTS: &str = "/etc/systemd/system/timers.target.wants";
 
@@ -118,9 +118,7 @@ fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
     assert_eq!(site.ok(&format!("ls -A {STORAGE}")), "pvc-1_shop_data\n");
     assert!(!warns_of_volumes(&site));
 
-    let output = site.ok(&format!("echo newer >{PHOTO}; {RESTORE}; grep -q newer {PHOTO}"));
-    site.ok(output.split_once("beside them: ").unwrap().1.lines().next().unwrap());
-    site.ok(&format!("cmp k3s $(dirname {PHOTO}).saved{PHOTO}"));
+    site.ok(&format!("echo newer >{PHOTO}; {RESTORE}; grep -q newer {PHOTO}"));
 }
 
 /// `backup DIR` starts the job, and the status of a new card names `restore --volumes` next.
@@ -132,7 +130,7 @@ fn system_volumes_job_and_a_restore_can_run_at_the_same_time() {
     wipe_card(&site, 1);
     wrap_restic(&site, "exit 127");
     site.ok("bramble restore /mnt/usb --yes; ./k3s install");
-    wrap_restic(&site, &format!(r#"case "$*" in *" check "*) {RESTORE} ;; esac; exec $real "$@""#));
+    wrap_restic(&site, &format!(r#"case "$*" in *" check"*) {RESTORE} ;; esac; exec $real "$@""#));
     site.ok(&format!("{RUN}; cmp k3s {PHOTO}"));
     site.prints("bramble status", &["1 of 1 saved"]);
     assert!(!warns_of_volumes(&site));
@@ -141,14 +139,14 @@ fn system_volumes_job_and_a_restore_can_run_at_the_same_time() {
     let is_waiting = format!("grep -q -- \"-> FLOCK.*:$(stat -c %i {LOCK}) \" /proc/locks");
     let write = format!("touch writes; until {is_waiting} || [ -e ended ]; do sleep 0.1; done");
     site.ok(&format!(
-        "echo 'exec flock {LOCK} flock /var/lib/bramble-volumes/saved-1.json.part sh write' >writer; echo '{write}' >write"
+        "echo 'exec flock {LOCK} flock /var/lib/bramble-volumes/saved-2.json.part sh write' >writer; echo '{write}' >write"
     ));
     wrap_restic(
         &site,
-        r#"case "$*" in *" check "*) sh writer >/dev/null 2>&1 & until [ -e writes ]; do sleep 0.1; done ;; esac; exec $real "$@""#,
+        r#"case "$*" in *" check"*) sh writer >/dev/null 2>&1 & until [ -e writes ]; do sleep 0.1; done ;; esac; exec $real "$@""#,
     );
     site.ok(&format!(
-        "trap 'touch ended' EXIT; rm /var/lib/bramble-volumes/saved-1.json; {RUN}; test -e writes"
+        "trap 'touch ended' EXIT; rm /var/lib/bramble-volumes/saved-2.json; {RUN}; test -e writes"
     ));
     site.prints("bramble status", &["1 of 1 saved"]);
 }
@@ -190,7 +188,7 @@ fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
     // An interrupted restic leaves such a file only at times.
     site.ok("touch /mnt/usb/volumes/data/00/$(printf %064d 0)-tmp-1");
     site.run(&format!("install -D k3s /mnt/usb/small/photo; {RUN}"))
-        .failure(1, "reserved for the store");
+        .failure(1, "creating .nobackup");
     site.ok(&format!(
         "{RESTIC} dump latest --tag bramble-volumes /mnt/usb/small/photo | cmp - k3s"
     ));
@@ -211,6 +209,9 @@ fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
 fn system_volumes_return_from_the_backup_disk_or_a_named_repository() {
     let Some(site) = boot() else { return };
     site.run(RUN).failure(1, "go to no disk");
+    wrap_restic(&site, "echo restic 0.13.1 compiled with go1.18");
+    site.run("bramble backup /mnt/usb").failure(1, "restic 0.13 is too old");
+    site.ok("rm /run/bin/restic");
     site.prints(
         &format!("bramble backup /mnt/usb; {RUN}"),
         &["Created /etc/rancher/k3s/restic-password"],
@@ -322,4 +323,37 @@ fn system_new_board_of_a_cluster_gets_the_timer() {
     site.ok("bramble backup /mnt/usb");
     site.ok(&format!("bramble cluster init {BOARDS} --ssh --yes"));
     site.run_on(2, &format!("test -L {WANTS}/bramble-volumes.timer")).success();
+}
+
+#[test]
+fn system_volume_counts_only_while_a_backup_leads_to_its_copy() {
+    let Some(site) = boot() else { return };
+    site.prints(&format!("bramble backup /mnt/usb; {RUN}; bramble status"), &["1 of 1 saved"]);
+    let reason = "no backup off the card opens the repository";
+    site.ok(&format!("echo RESTIC_COMPRESSION=off >{SETTINGS}"));
+    site.eventually(&format!("bramble status | grep '{reason}'"));
+    site.prints(&format!("{RUN}; bramble status"), &["1 of 1 saved"]);
+    site.prints("bramble snapshot files /mnt/usb", &[PASSWORD, SETTINGS]);
+
+    // The repository outlasts the store's backups, and can be read beside a new one.
+    site.prints(&format!("bramble backup --off --yes; {RUN}"), &["Saved 1 volume"]);
+    site.eventually(&format!("bramble status | grep '{reason}'"));
+    let plan = site.ok("bramble backup /mnt/ssd --yes");
+    let line = plan.split_once("To restore one, run: ").expect(&plan).1.lines().next().unwrap();
+    site.ok(&format!("rm {PHOTO}; {line}; cmp k3s {PHOTO}"));
+}
+
+#[test]
+fn system_interrupted_run_counts_no_copy_and_is_repeated_after_a_boot() {
+    const STARTED: &str = "/run/service/volumes-started";
+    let Some(site) = boot() else { return };
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}; rm {STARTED}"));
+    wrap_restic(&site, r#"case "$*" in *" tag "*) kill -9 $PPID ;; *) exec $real "$@" ;; esac"#);
+    assert_ne!(site.run(RUN).code, Some(0));
+    site.eventually("bramble status | grep '0 of 1 saved'");
+    site.ok(&format!("bramble backup --refresh-files; test ! -e {STARTED}"));
+    site.ok(&format!(
+        "printf 1 >/var/lib/bramble-volumes/running; bramble backup --refresh-files; rm {STARTED}
+        bramble backup --refresh-files; test ! -e {STARTED}"
+    ));
 }

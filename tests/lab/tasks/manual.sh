@@ -326,8 +326,7 @@ check_section() {
         ;;
     'guide#When something is wrong') check_is_healthy ;;
     'undo#Bring a file back')
-        on pi1 "$(as_root pi1 bramble restore --volumes pvc-1_shop_data --dry-run | sed -n 's/.*beside them: //p')"
-        on pi1 "sudo cmp /etc/debian_version ${VOLUME_FILE%/*}.saved$VOLUME_FILE; sudo rm -r ${VOLUME_FILE%/*}.saved"
+        on pi1 "sudo sh -ec 'cmp /etc/debian_version ${VOLUME_FILE%/*}.bramble-copy-*/photo; rm -r ${VOLUME_FILE%/*}.bramble-copy-*'"
         ;;
     'guide#Check today that it would work')
         # The next checks repeat the section's first command.

@@ -21,6 +21,7 @@ use crate::board::model::k3s::datastore::place_tombstone;
 use crate::board::model::k3s::installation::Activity;
 use crate::board::model::k3s::{Installation, K3sFacts, Role};
 use crate::board::model::service::{Service, Unit, k3s};
+use crate::board::model::volumes::timer;
 use crate::board::operation::pending;
 use crate::board::report::{self, Assessment};
 use crate::terminal::Result;
@@ -54,6 +55,9 @@ pub fn follow_change() -> Result<()> {
         return Ok(());
     }
     pending::publish();
+    if let Err(error) = timer::resume_run() {
+        println_escaped!("Warning: cannot repeat the interrupted backup of the volumes: {error}");
+    }
     // This comes first, because only the loop below notices the changes that happen meanwhile.
     if let Ok(service) = Service::inspect()
         && service.is_running()

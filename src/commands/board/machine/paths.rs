@@ -102,8 +102,13 @@ pub const CLAIM: &str = "/run/bramble-handover.pid";
 pub const VOLUMES_STATE: &str = "/var/lib/bramble-volumes";
 /// The link that exists while the timer for the volumes is enabled.
 pub const VOLUMES_TIMER: &str = "/etc/systemd/system/timers.target.wants/bramble-volumes.timer";
-/// Lists the volumes that have a complete copy. Its name has the version of its format.
-pub const VOLUMES_SAVED: &str = "/var/lib/bramble-volumes/saved-1.json";
+/// Lists the volumes' last copies. Its name has the version of its format.
+pub const VOLUMES_SAVED: &str = "/var/lib/bramble-volumes/saved-2.json";
+pub const VOLUMES_SAVED_1: &str = "/var/lib/bramble-volumes/saved-1.json";
+/// The last default repository, with any keys. Its name has the version of its format.
+pub const VOLUMES_REPOSITORY: &str = "/var/lib/bramble-volumes/repository-1.json";
+/// Exists while a run of the volumes' job is unfinished.
+pub const VOLUMES_RUNNING: &str = "/var/lib/bramble-volumes/running";
 /// The persistent state of the volumes' job. Its name has the version of its format.
 pub const VOLUMES_JOB: &str = "/var/lib/bramble-volumes/job-1.json";
 /// An empty file. While it exists, a timer that is off has been turned off by the owner.

@@ -7,7 +7,7 @@ use bramble_core::pending_file::parent;
 
 use super::differences::{FileAction, FileSet, files_of_k3s};
 use super::plan::{CardStep, Phase};
-use super::{Card, VolumeQuery, VolumeRestore, file, volumes};
+use super::{Card, file, volumes};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::model::backups::change::Change;
@@ -83,12 +83,15 @@ impl Card {
                 let volumes = Volumes::at(&settings, None);
                 Awaited::begin(&volumes, host, description.service.awaits_volumes)?;
             }
-            CardStep::FillVolumes => fill_volumes(agreement).unwrap_or_else(|error| {
-                let error = error.within("the volumes are not restored:");
-                agreement.leave_undone(
-                    error.outcome(format!("The store serves, and `{RESTORE}` continues")),
-                );
-            }),
+            CardStep::FillVolumes | CardStep::RefillVolumes => {
+                let is_new_card = matches!(step, CardStep::FillVolumes);
+                if let Err(error) = volumes::fill(is_new_card, agreement) {
+                    let error = error.within("the volumes are not restored:");
+                    agreement.leave_undone(
+                        error.outcome(format!("The store serves, and `{RESTORE}` continues")),
+                    );
+                }
+            }
             CardStep::NameLostVolumes => volumes::name_lost(agreement),
             CardStep::ScheduleVolumes => {
                 if Repository::of(&Service::inspect()?).is_ok() {
@@ -153,12 +156,6 @@ impl Card {
             None => change.apply(service, &activation),
         }
     }
-}
-
-fn fill_volumes(agreement: Agreement<'_>) -> Result<()> {
-    let restore = VolumeRestore::plan(&Service::inspect()?, VolumeQuery::default())?;
-    restore.describe().print();
-    restore.run(agreement)
 }
 
 fn put_back(set: &FileSet) -> Result<()> {

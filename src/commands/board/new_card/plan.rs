@@ -87,6 +87,8 @@ pub enum CardStep {
     AwaitVolumes,
     /// Brings those back.
     FillVolumes,
+    /// Fills the claimed volumes that are missing or empty, on a card that is not new.
+    RefillVolumes,
     /// Names the claimed volumes that are missing, on a card that knows no backup of them.
     NameLostVolumes,
     /// Turns the volumes' nightly backup on, unless the owner has turned it off here.
@@ -341,7 +343,7 @@ impl CardPlan {
         Ok(())
     }
 
-    /// k3s's settings return only to a card that has lost them, so a rewind leaves the volumes alone.
+    /// k3s's settings return only to a card that has lost them. A rewind can bring claims back too.
     fn return_volumes(&mut self, arrival: &Arrival, facts: &ServerState, backups: &BackupState) {
         let has_step =
             |is_wanted: fn(&CardStep) -> bool| self.steps.iter().any(|step| is_wanted(&step.1));
@@ -351,6 +353,9 @@ impl CardPlan {
             Arrival::Join(joiner) => joiner.former_role.is_some() || facts.description.is_same_node,
             _ => true,
         };
+        if !is_new_card && matches!(arrival, Arrival::Restore { .. }) {
+            return self.add(Phase::Serving, CardStep::RefillVolumes);
+        }
         if !is_new_card || !was_node {
             return;
         }
@@ -371,7 +376,7 @@ impl CardPlan {
         }
     }
 
-    /// A board that gets a disk for its backups saves its volumes too, as after `backup DIR`.
+    /// A board that gets a destination for its backups saves its volumes too, as after `backup DIR`.
     fn schedule_volumes(&mut self, arrival: &Arrival, facts: &ServerState, backups: &BackupState) {
         let resumed = self.steps.iter().find_map(|step| match &step.1 {
             CardStep::ResumeBackups(destination, _) => Some(destination),
@@ -383,10 +388,9 @@ impl CardPlan {
             _ if resumed.is_some() => resumed,
             _ => return,
         };
-        let has_disk = matches!(destination, Some(Destination::Directory(_)));
         if facts.description.service.declines_volumes {
             self.add(Phase::Files, CardStep::DeclineVolumes);
-        } else if has_disk || facts.description.file(SETTINGS).is_some() {
+        } else if destination.is_some() || facts.description.file(SETTINGS).is_some() {
             self.add(Phase::Serving, CardStep::ScheduleVolumes);
         }
     }

@@ -1,5 +1,7 @@
 //! Words a card's steps, notices and obstacles. This module changes nothing.
 
+use std::path::Path;
+
 use std::collections::BTreeSet;
 
 use bramble_core::host::MountOption;
@@ -16,6 +18,7 @@ use crate::board::model::k3s::files::{DEFAULT_SERVER_DIR, KEPT_EXTENSION};
 use crate::board::model::k3s::installation::TOKEN;
 use crate::board::model::service::encryption::{Encryption, KeyPolicy};
 use crate::board::model::service::remount;
+use crate::board::model::volumes::PASSWORD;
 use crate::board::model::volumes::timer::FREEZE_NOTICE;
 use crate::terminal::{CommandError, Plan, failure};
 
@@ -158,6 +161,9 @@ impl Card {
             }
             (CardStep::FillVolumes, _) => {
                 "Then restic fills the volumes that are missing or empty.".into()
+            }
+            (CardStep::RefillVolumes, _) if Path::new(PASSWORD).exists() => {
+                "Then restic fills the claimed volumes that are missing or empty.".into()
             }
             (CardStep::ScheduleVolumes, _) => {
                 format!("restic saves this board's volumes every night. {FREEZE_NOTICE}")

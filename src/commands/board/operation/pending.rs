@@ -7,7 +7,7 @@
 //! ends. The server shows the findings in `/run/bramble-unfinished-1.json`. A step that remains for
 //! the owner has the record `/var/lib/bramble-remaining-1.STEP`, which holds k3s's pid and start
 //! time, the backups' former destination, or in JSON the volumes that have their files.
-//! `/var/lib/bramble-volumes/saved-1.json` lists the volumes that have a complete copy. These names
+//! `/var/lib/bramble-volumes/saved-2.json` lists the volumes' last copies. These names
 //! have the version of their format.
 
 use std::fs;

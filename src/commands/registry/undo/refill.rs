@@ -14,10 +14,10 @@ use crate::board::model::k3s::installation::host_name;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
-use crate::board::model::volumes::fill::{Filler, line_for_empty};
+use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::restic::Restic;
-use crate::board::model::volumes::{PASSWORD, Volume, VolumeSet, Volumes, selection};
+use crate::board::model::volumes::{PASSWORD, VolumeSet, Volumes, selection};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result};
 
@@ -25,7 +25,7 @@ use crate::terminal::{CommandError, Result};
 #[derive(Default)]
 pub struct Refills {
     source: Option<(Restic, Volumes)>,
-    pending: BTreeMap<Name, (Volume, Vec<SavedCopy>)>,
+    pending: BTreeMap<Name, Refill>,
 }
 
 impl Refills {
@@ -60,14 +60,15 @@ impl Refills {
         let empty = VolumeSet::from_iter(empty.map(|volume| (volume.name.clone(), volume.clone())));
         let copies = self.read_copies(&place, &service, &empty);
         for (name, volume) in here {
-            let own = copies
-                .as_ref()
-                .map(|copies| selection::by_preference(selection::own_copies(copies, &volume)));
+            let own = copies.as_ref().map(|copies| {
+                let fitting = selection::fitting(copies, &volume, &place);
+                selection::newest(&fitting).map(|copy| Refill::new(&volume, copy, &fitting))
+            });
             let exists = place.dir.join(&volume.name).is_dir();
             let state = match own {
                 _ if !empty.contains_key(&volume.name) => Files::Ready,
-                Ok(own) if !own.is_empty() => {
-                    self.pending.insert(name.clone(), (volume, own.into_iter().cloned().collect()));
+                Ok(Some(refill)) => {
+                    self.pending.insert(name.clone(), refill);
                     Files::Ready
                 }
                 _ if exists => Files::Ready,
@@ -81,7 +82,7 @@ impl Refills {
         }
     }
 
-    /// This board's copies, if a volume is `empty`.
+    /// The repository's copies, if a volume is `empty`.
     fn read_copies(
         &mut self,
         place: &Volumes,
@@ -102,8 +103,8 @@ impl Refills {
 
     /// The plan's line about each of the deleted `volumes` that is to be filled.
     pub fn describe(&self, volumes: &[&Name]) -> Vec<String> {
-        let line = |(volume, copies): &(Volume, Vec<SavedCopy>)| {
-            let copy = copies[0].describe_for_plan();
+        let line = |Refill { volume, copy, .. }: &Refill| {
+            let copy = copy.describe();
             format!("- Restore the files of {volume} from {copy}. Later changes are lost.")
         };
         volumes.iter().filter_map(|name| self.pending.get(name)).map(line).collect()
@@ -118,9 +119,10 @@ impl Refills {
     pub fn fill(&mut self, volumes: &[&Name], command: &str, states: &mut FileStates) {
         let Some((restic, place)) = &self.source else { return };
         let due = Vec::from_iter(self.pending.extract_if(.., |name, _| volumes.contains(&name)));
-        for (name, (volume, copies)) in &due {
+        for (name, refill) in &due {
+            let volume = &refill.volume;
             let state = match (Filler { restic, volumes: place })
-                .fill(volume, &Vec::from_iter(copies))
+                .fill(refill)
                 .map(CommandError::all)
             {
                 Ok(Ok(())) => Files::Ready,

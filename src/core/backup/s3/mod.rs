@@ -70,6 +70,11 @@ impl Bucket {
         Bucket { settings, pool: Pool::default(), idle_timeout: DEFAULT_IDLE_TIMEOUT }
     }
 
+    /// Its address and options, for another program that uses the same bucket.
+    pub fn settings(&self) -> &BucketSettings {
+        &self.settings
+    }
+
     /// Whether `other` is the same prefix on the same server, whatever its access keys are.
     pub fn is_same(&self, other: &Bucket) -> bool {
         self.settings.endpoint == other.settings.endpoint && self.to_string() == other.to_string()

@@ -13,6 +13,9 @@ pub struct VolumeReport {
     pub shares_disk: bool,
     pub unsaved: Vec<UnsavedVolume>,
     pub card_loss: CardLoss,
+    /// The directories that the owner has left out of saved volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +42,12 @@ pub enum UnsavedReason {
     Damaged,
     /// Its files kept changing while the last copy was taken.
     InUse,
+    /// Its last copy lacks some files.
+    Incomplete,
+    /// No backup off the card has the repository's present address and password.
+    NotCarried,
+    /// It has `.nobackup` or `CACHEDIR.TAG`, or holds the repository.
+    LeftOut,
     OtherPath,
     /// The volume is no directory of a node.
     OtherStorage,
@@ -66,6 +75,7 @@ impl VolumeReport {
 
     /// The report for any reader: the same counts and reasons, without claims, paths and nodes.
     pub fn without_names(mut self) -> VolumeReport {
+        self.left_out.clear();
         for volume in &mut self.unsaved {
             *volume = UnsavedVolume { name: String::new(), reason: volume.reason, place: None };
         }
@@ -88,6 +98,9 @@ impl UnsavedVolume {
             (UnsavedReason::NoRepository, _) => "the repository is missing".into(),
             (UnsavedReason::Damaged, _) => "the repository is damaged".into(),
             (UnsavedReason::InUse, _) => "last copy taken while in use".into(),
+            (UnsavedReason::Incomplete, _) => "last copy incomplete".into(),
+            (UnsavedReason::NotCarried, _) => "no backup off the card opens the repository".into(),
+            (UnsavedReason::LeftOut, _) => "left out".into(),
             (UnsavedReason::OtherPath, Some(path)) => format!("in {path}"),
             (UnsavedReason::OtherPath, None) => "in another directory".into(),
             (UnsavedReason::OtherStorage, _) => "no local directory".into(),

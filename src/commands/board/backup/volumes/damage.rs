@@ -1,4 +1,7 @@
-//! Reads a part of the repository back, and repairs it.
+//! Reads a part of the repository back, and repairs a local one.
+//!
+//! The name of each of restic's files is the SHA-256 hash of its contents, so a local repository is
+//! read directly. For a remote one, `restic check` tells by its exit code only that there is damage.
 //!
 //! restic never writes a blob again while its index has that. A repair therefore takes the damaged
 //! packs out of the repository, and the run that follows reads every file. The packs stay in the
@@ -7,16 +10,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bramble_core::error::Fault;
 use serde::{Deserialize, Serialize};
 
 use super::ID_DIGITS;
-use crate::board::machine::paths::VOLUMES_STATE;
 use crate::board::model::volumes::repository::content_id;
 use crate::board::model::volumes::restic::{self, Restic};
-use crate::terminal::{Result, failure};
+use crate::terminal::Result;
 
 /// The most parts of a repository, of which each night reads one. Their number is a power of two,
 /// so that a pack keeps its turn when that changes.
@@ -27,15 +29,15 @@ const MIN_PACKS_PER_PART: usize = 16;
 const NIGHTS_TO_EXPIRE: i64 = 36;
 /// The first version of restic that can salvage the intact blobs of a pack.
 const HAS_REPAIR: (u32, u32) = (0, 17);
-/// These begin restic's messages about a damaged pack, whose id follows.
-const PACK_ERRORS: [&str; 3] = ["pack ", "Pack ID does not match, want ", "restic repair packs "];
+/// The part that is the whole repository.
+const WHOLE: &str = "1/1";
 
 /// The findings of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
     /// The part that was read, as in `3/32`. The next check reads it again.
     part: String,
-    /// The ids of the damaged packs. An index or a snapshot may be damaged too.
+    /// The ids of the damaged packs, as far as they are known.
     packs: BTreeSet<String>,
 }
 
@@ -53,27 +55,42 @@ pub fn check(
     last: Option<&Damage>,
     repaired_in: Option<i64>,
 ) -> Result<Health> {
-    let part = match last {
-        Some(last) => last.part.clone(),
-        None => part_of(night, list_packs(restic)?.lines().count()),
+    let repository = &restic.repository;
+    let all = restic.ids("packs")?;
+    let part = last.map_or_else(|| part_of(night, all.len()), |last| last.part.clone());
+    let damage = |packs| Health::Damaged(Damage { part: part.clone(), packs });
+    let Some(dir) = repository.dir() else {
+        let is_intact = passes(restic, &["check", "--with-cache", "--read-data-subset", &part])?;
+        return Ok(if is_intact { Health::Intact } else { damage(BTreeSet::new()) });
     };
-    let Some(messages) = find_errors(restic, &part)? else { return Ok(Health::Intact) };
-    let mut packs = damaged_packs(&messages);
-    if packs.is_empty() {
-        let is_recent = repaired_in.is_some_and(|then| night - then < NIGHTS_TO_EXPIRE);
-        if is_recent && has_only_lost_blobs(&messages) {
-            println_lossy!("Those errors concern only copies from before the last repair.");
-            return Ok(Health::Repaired);
-        }
-        // A damaged directory's message does not name its pack.
-        packs = damaged_packs(&find_errors(restic, "1/1")?.unwrap_or_default());
+    let damaged_packs = |part: &str| -> BTreeSet<String> {
+        let ids = all.iter().filter(|id| is_in_part(id, part));
+        repository.access(|| ids.filter(|id| is_damaged(&pack_path(dir, id))).cloned().collect())
+    };
+    let packs = damaged_packs(&part);
+    if !packs.is_empty() || !repository.access(|| damaged_metadata(dir)).is_empty() {
+        return Ok(damage(packs));
     }
-    Ok(Health::Damaged(Damage { part, packs }))
+    if repaired_in.is_some_and(|then| night - then < NIGHTS_TO_EXPIRE) {
+        if restic.run(&["check"]).is_ok() {
+            return Ok(Health::Intact);
+        }
+        println_lossy!(
+            "Such errors are expected until the copies from before the last repair expire."
+        );
+        return Ok(Health::Repaired);
+    }
+    // A directory may be in a damaged pack of another part.
+    Ok(if passes(restic, &["check"])? { Health::Intact } else { damage(damaged_packs(WHOLE)) })
 }
 
-/// The id of each pack, on a line of its own.
-fn list_packs(restic: &Restic) -> Result<String> {
-    restic.run(&["list", "packs", "--no-lock", "--quiet"])
+/// Whether one of restic's checks finds no error. Fails if it cannot look.
+fn passes(restic: &Restic, arguments: &[&str]) -> Result<bool> {
+    let finished = restic.run_locking(arguments)?;
+    if finished.code == Some(1) && restic.is_reachable() {
+        return Ok(false);
+    }
+    finished.into_output("check").map(|_| true)
 }
 
 fn part_of(night: i64, packs: usize) -> String {
@@ -81,100 +98,76 @@ fn part_of(night: i64, packs: usize) -> String {
     format!("{}/{parts}", night.rem_euclid(parts) + 1)
 }
 
-/// restic's messages, if it finds errors in the structure or in `part`.
-fn find_errors(restic: &Restic, part: &str) -> Result<Option<Vec<String>>> {
-    restic.despite_locks(&|| {
-        let mut command = restic.command(&["check", "--with-cache", "--read-data-subset", part]);
-        let finished = restic::execute(&mut command, &|_| false)?;
-        if finished.says("repository contains errors") || finished.says("LoadIndex returned errors")
-        {
-            return Ok(Some(finished.messages));
-        }
-        finished.into_output("check").map(|_| None)
-    })
+/// As in restic's `--read-data-subset`, the first byte of a pack's `id` selects its part.
+fn is_in_part(id: &str, part: &str) -> bool {
+    let compare = || {
+        let (number, parts) = part.split_once('/')?;
+        let first = u8::from_str_radix(id.get(..2)?, 16).ok()?;
+        Some(first.checked_rem(parts.parse().ok()?)? + 1 == number.parse::<u8>().ok()?)
+    };
+    compare().unwrap_or(true)
 }
 
-fn damaged_packs(messages: &[String]) -> BTreeSet<String> {
-    let is_harmless =
-        |line: &&String| line.contains("not referenced") || line.contains("several indexes");
-    let errors = messages.iter().filter(|line| !is_harmless(line));
-    let texts =
-        errors.filter_map(|line| PACK_ERRORS.iter().find_map(|start| line.strip_prefix(start)));
-    let ids = texts.flat_map(|text| {
-        text.split(' ').map_while(|word| {
-            let id = word.trim_end_matches([':', ',']);
-            (id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
-        })
-    });
-    ids.map(str::to_owned).collect()
+fn pack_path(dir: &Path, id: &str) -> PathBuf {
+    dir.join("data").join(id.get(..2).unwrap_or_default()).join(id)
 }
 
-/// restic indents the errors of each directory.
-fn has_only_lost_blobs(messages: &[String]) -> bool {
-    messages.iter().all(|line| match line.strip_prefix("  ") {
-        Some(error) => error.contains(" not found in "),
-        None => !line.to_lowercase().contains("load"),
-    })
+/// The damaged snapshots and indexes of the repository in `dir`.
+fn damaged_metadata(dir: &Path) -> Vec<PathBuf> {
+    let list = |kind| fs::read_dir(dir.join(kind)).into_iter().flatten().flatten();
+    let files = list("snapshots").chain(list("index")).map(|entry| entry.path());
+    files.filter(|file| is_damaged(file)).collect()
 }
 
-/// Takes the damaged files out of the repository.
-pub fn repair(restic: &Restic, damage: &Damage) -> Result<()> {
-    let repository = &restic.repository;
-    let can_salvage = restic.version >= HAS_REPAIR;
-    let aside = repository.dir().map_or(VOLUMES_STATE.into(), |dir| dir.join("damaged"));
-    repository
-        .access(|| fs::create_dir_all(&aside))
-        .map_err(|error| Fault::io("create", &aside, &error))?;
-    if let Some(dir) = repository.dir() {
-        repository.access(|| -> Result<()> {
-            let snapshots = fs::read_dir(dir.join("snapshots")).into_iter().flatten().flatten();
-            let mut files = Vec::from_iter(snapshots.map(|entry| entry.path()));
-            if !can_salvage {
-                files
-                    .extend(damage.packs.iter().map(|id| dir.join("data").join(&id[..2]).join(id)));
-            }
-            files.iter().try_for_each(|file| move_if_damaged(file, &aside))
-        })?;
-    } else if !can_salvage && !damage.packs.is_empty() {
-        return Err(
-            failure("that needs restic 0.17 or later").hint("install it, or use a new repository")
-        );
-    }
-    let reindex: &[&str] = if can_salvage { &["repair", "index"] } else { &["rebuild-index"] };
-    restic.despite_locks(&|| restic.run(reindex))?;
-    if can_salvage {
-        let existing = list_packs(restic)?;
-        let packs = Vec::from_iter(existing.lines().filter(|id| damage.packs.contains(*id)));
-        if !packs.is_empty() {
-            // restic first saves each pack in its working directory, and overwrites none.
-            let salvage = || {
-                let kept = repository
-                    .access(|| tempfile::TempDir::with_prefix_in("packs-", &aside))
-                    .map_err(|error| Fault::io("create", &aside, &error))?
-                    .keep();
-                let mut command = restic.command(&["repair", "packs"]);
-                command.args(&packs);
-                repository
-                    .access(|| restic::execute(command.current_dir(kept), &|_| false))?
-                    .into_output("repair")
-            };
-            restic.despite_locks(&salvage)?;
-        }
-    }
-    Ok(())
-}
-
-/// Moves one of the repository's files `aside`, unless it is missing or its hash is its name.
-fn move_if_damaged(file: &Path, aside: &Path) -> Result<()> {
+/// Whether one of the repository's files cannot be read, or has another hash than its name.
+fn is_damaged(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default();
     let is_damaged = match fs::read(file) {
         Ok(bytes) => name.len() == ID_DIGITS && name != content_id(&bytes).as_str(),
         Err(error) => ![ErrorKind::NotFound, ErrorKind::PermissionDenied].contains(&error.kind()),
     };
     if is_damaged {
-        fs::rename(file, aside.join(name)).map_err(|error| Fault::io("move", file, &error))?;
+        println_escaped!("{} is damaged.", file.display());
     }
-    Ok(())
+    is_damaged
+}
+
+/// Takes the damaged files out of the local repository in `dir`, and the missing ones out of its index.
+pub fn repair(restic: &Restic, dir: &Path, damage: Option<&Damage>) -> Result<()> {
+    let repository = &restic.repository;
+    let aside = dir.join("damaged");
+    let failed = |error| Fault::io("move damaged files to", &aside, &error);
+    let move_aside =
+        |file: &PathBuf| fs::rename(file, aside.join(file.file_name().unwrap_or_default()));
+    let mut salvageable = Vec::new();
+    repository.access(|| {
+        fs::create_dir_all(&aside).map_err(failed)?;
+        let mut files = damaged_metadata(dir);
+        for id in damage.iter().flat_map(|damage| &damage.packs) {
+            let file = pack_path(dir, id);
+            // restic would retry an unreadable sector for a quarter of an hour, and then fail.
+            if restic.version >= HAS_REPAIR && fs::read(&file).is_ok() {
+                salvageable.push(id);
+            } else if is_damaged(&file) {
+                files.push(file);
+            }
+        }
+        files.iter().try_for_each(move_aside).map_err(failed)
+    })?;
+    let reindex: &[&str] =
+        if restic.version >= HAS_REPAIR { &["repair", "index"] } else { &["rebuild-index"] };
+    restic.run_locking(reindex)?.into_output("repair")?;
+    if salvageable.is_empty() {
+        return Ok(());
+    }
+    // restic first saves each pack in its working directory, and overwrites none.
+    let mut salvage = || {
+        let kept = repository.access(|| tempfile::TempDir::with_prefix_in("packs-", &aside));
+        let mut command = restic.command(&["repair", "packs"]);
+        command.args(&salvageable).current_dir(kept.map_err(failed)?.keep());
+        repository.access(|| restic::execute(&mut command, &|_| false))
+    };
+    restic.despite_locks(&mut salvage)?.into_output("repair").map(drop)
 }
 
 #[cfg(test)]
@@ -184,23 +177,22 @@ mod tests {
     #[test]
     fn small_repository_is_read_each_night_and_a_large_one_in_32() {
         let parts = |packs| BTreeSet::from_iter((1..=32).map(|night| part_of(night, packs)));
-        assert_eq!(parts(31), ["1/1".to_owned()].into());
+        assert_eq!(parts(31), [WHOLE.to_owned()].into());
         assert_eq!([parts(70).len(), parts(100_000).len()], [4, 32]);
+        for id in (0..=u8::MAX).map(|first| format!("{first:02x}00")) {
+            assert_eq!(parts(100_000).iter().filter(|part| is_in_part(&id, part)).count(), 1);
+        }
     }
 
     #[test]
-    fn only_errors_about_a_pack_name_one() {
-        let [a, b, c, d] = ["a", "b", "c", "d"].map(|digit| digit.repeat(ID_DIGITS));
-        let lost = format!("  tree {d}: file \"load\" blob {d} not found in index");
-        let messages = [
-            format!("Pack ID does not match, want {a}, got {d}"),
-            format!("pack {b} contains 2 errors: [blob {d}: decrypting]"),
-            format!("restic repair packs {b} {c}"),
-            format!("pack {d}: not referenced in any index"),
-            lost.clone(),
-        ];
-        assert_eq!(damaged_packs(&messages), [a, b, c].into());
-        assert!(has_only_lost_blobs(std::slice::from_ref(&lost)));
-        assert!(!has_only_lost_blobs(&[lost, "error: failed to load snapshot".into()]));
+    fn file_is_damaged_if_it_is_unreadable_or_its_hash_is_not_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(content_id(b"pack"));
+        assert!(!is_damaged(&file));
+        for (contents, expected) in [("pack", false), ("pick", true)] {
+            fs::write(&file, contents).unwrap();
+            assert_eq!(is_damaged(&file), expected);
+        }
+        assert!(is_damaged(dir.path()));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! setup.rs     the part of `backup DIR` that turns the job on
-//! password.rs  creates the repository and its password
+//! password.rs  creates the repository and its password, and has a backup carry that
 //! plan.rs      decides what one run saves, without I/O
 //! save.rs      takes one volume's copy
 //! writers.rs   finds and freezes the processes that write to a volume
@@ -13,9 +13,9 @@
 //!   the expired copies. One volume's error stops no other.
 //! - It waits for up to six hours for another board's lock. If it cannot prune because of a lock, it
 //!   leaves that to the next night.
-//! - It leaves out the repository, the store and Bramble's backups if those are in a volume. On a
-//!   disk of the store or its backups, it stops restic when only 128 MiB and twice the store's size
-//!   are free, and removes what restic has written.
+//! - It leaves out the repository, the store and Bramble's backups if those are in a volume.
+//! - It stops restic before that fills a local disk, removes what restic has written and the volume's
+//!   oldest copies, and tries again.
 
 mod damage;
 mod password;
@@ -24,9 +24,11 @@ mod save;
 pub mod setup;
 mod writers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use bramble_core::backup::Placement;
 use bramble_core::error::Fault;
@@ -36,23 +38,30 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
-use crate::board::machine::paths::{VOLUMES_JOB, VOLUMES_STATE};
+use crate::board::machine::paths::{VOLUMES_JOB, VOLUMES_RUNNING, VOLUMES_STATE};
 use crate::board::machine::{access, folder};
 use crate::board::model::k3s::{Installation, Role};
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
-use crate::board::model::volumes::copies::{COMPLETE, Catalog, IN_USE, INCOMPLETE, Quality, Run};
-use crate::board::model::volumes::coverage::Saved;
+use crate::board::model::volumes::copies::{
+    COMPLETE, Catalog, IN_USE, INCOMPLETE, Quality, Run, SavedCopy,
+};
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::restic::{self, Restic};
-use crate::board::model::volumes::{VolumeSet, Volumes, claims, retention};
+use crate::board::model::volumes::saved::{self, Saved};
+use crate::board::model::volumes::{
+    Volume, VolumeSet, Volumes, claims, disk_bytes, eviction_threshold, retention, selection,
+};
 use crate::board::report;
 use crate::terminal::{CommandError, Result, failure};
-use plan::{JobRecord, NightFacts, NightPlan};
+use plan::{JobRecord, NightFacts, NightPlan, Save};
+use save::Outcome;
 
 /// The bytes that restic leaves free on a disk of the store or its backups, beyond twice the store.
 const RESERVED_BYTES: u64 = 128 << 20;
+/// Any other disk keeps that much free too, unless it is more than this part of the disk.
+const MAX_RESERVED_PERCENT: u64 = 5;
 /// The length of a pack's name, which is a SHA-256 hash in hexadecimal.
 const ID_DIGITS: usize = 64;
 
@@ -60,8 +69,18 @@ const ID_DIGITS: usize = 64;
 struct Job {
     restic: Restic,
     volumes: Volumes,
-    /// The bytes to leave free on the repository's disk, if the store needs that disk too.
-    reserve: Option<u64>,
+    /// The bytes to leave free on the disk of a local repository.
+    reserve: u64,
+    /// The relative paths of a remote repository's keys, by which its server's volume is recognised.
+    keys: Vec<PathBuf>,
+    last_thaw: Cell<Option<Instant>>,
+}
+
+/// A new snapshot, with the quality that it deserves.
+struct Taken<'a> {
+    volume: &'a Volume,
+    id: String,
+    quality: Quality,
 }
 
 /// Creates the repository and its password if they are missing, and runs the job.
@@ -92,11 +111,21 @@ pub fn back_up_volumes() -> Result<()> {
     let catalog = password::open(&restic, &service, &|| {
         Catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
     })?;
-    let job = Job { reserve: reserve(&restic.repository, &service), restic, volumes };
+    restic.repository.remember()?;
+    let carried = password::carry(&service, &volumes);
+    let keys = if restic.repository.dir().is_some() { Vec::new() } else { restic.ids("keys")? };
+    let job = Job {
+        reserve: reserve(&restic.repository, &service),
+        keys: keys.iter().map(|id| Path::new("keys").join(id)).collect(),
+        last_thaw: Cell::default(),
+        restic,
+        volumes,
+    };
+    let digest = carried.clone().unwrap_or_default();
     let facts = job.gather(catalog, claimed, readable.is_ok(), &service);
-    let result = facts.and_then(|facts| job.run(&facts));
+    let result = facts.and_then(|facts| job.run(&facts, digest));
     report::publish();
-    CommandError::all(result.err().into_iter().chain(readable.err()).collect())
+    CommandError::all(result.err().into_iter().chain(carried.err()).chain(readable.err()).collect())
 }
 
 fn list(volumes: &Volumes, claimed: &VolumeSet) -> Result<VolumeSet> {
@@ -116,7 +145,10 @@ impl Job {
         let knows_claims = claimed.is_some() && are_readable;
         let mut claimed = claimed.unwrap_or_default();
         if !knows_claims {
-            claimed = plan::last_claimed(&catalog.copies).into_iter().chain(claimed).collect();
+            claimed = selection::last_claimed(&catalog.copies, &self.volumes)
+                .into_iter()
+                .chain(claimed)
+                .collect();
         }
         let page = probe::status_pages(&[service.local_target()], &service.tls).pop().flatten();
         let page: Option<Value> = page.and_then(|page| serde_json::from_slice(&page).ok());
@@ -127,7 +159,6 @@ impl Job {
         Ok(NightFacts {
             present: list(&self.volumes, &claimed)?,
             claimed,
-            knows_claims,
             awaited: Awaited::read(),
             copies: catalog.copies,
             today: TimeZone::system().to_datetime(now).date(),
@@ -138,43 +169,44 @@ impl Job {
         })
     }
 
-    fn run(&self, facts: &NightFacts) -> Result<()> {
-        let NightPlan { mut run, saves, mut record } = plan::decide(facts);
+    /// `carried` is the digest of the repository's settings, if a backup has those.
+    fn run(&self, facts: &NightFacts, carried: Option<String>) -> Result<()> {
+        let NightPlan { mut run, saves, mut record } = plan::decide(facts, &self.volumes);
         let write = |record: &JobRecord| {
             folder::write_private(VOLUMES_JOB, &bramble_core::json::to_string(record))
         };
         write(&record)?;
+        let _running = saved::begin_run()?;
         let mut errors = Vec::new();
-        if let Some(damage) = &record.damage {
-            match damage::repair(&self.restic, damage) {
-                Ok(()) => record.repaired_in = Some(run.night),
+        // After a repair, `restic check` fails anyway, so it cannot tell of a pack that goes missing.
+        if let Some(dir) = self.restic.repository.dir()
+            && (record.damage.is_some() || record.repaired_in.is_some())
+        {
+            match damage::repair(&self.restic, dir, record.damage.as_ref()) {
+                Ok(()) if record.damage.is_some() => record.repaired_in = Some(run.night),
+                Ok(()) => {}
                 Err(error) => errors.push(error.within("cannot repair the repository:")),
             }
         }
         run.repaired_in = record.repaired_in;
+        // restic refuses to prune while a snapshot lacks a blob.
+        let can_prune = record.damage.is_none() && record.repaired_in.is_none();
         let mut taken = Vec::new();
         for save in &saves {
-            match self.save(save, run) {
-                Ok(copy) => {
-                    taken.extend(copy.map(|(id, quality)| (&*save.volume.name, id, quality)))
-                }
+            match self.save_making_room(save, run, can_prune) {
+                Ok(copy) => taken.extend(copy),
                 Err(error) => {
                     errors.push(error.within(&format!("cannot save {}:", save.volume)));
                     if !self.restic.is_reachable() {
                         return CommandError::all(errors);
-                    }
-                    // The next volume needs the space that this one has taken in vain.
-                    if self.spare_bytes() == Some(0) && record.damage.is_none() {
-                        errors.extend(
-                            self.remove(&BTreeSet::new(), record.repaired_in.is_none()).err(),
-                        );
                     }
                 }
             }
         }
         let has_leftovers = !errors.is_empty();
         // A volume that is new on this card must not come to await its own copy.
-        Awaited::update(|record| record.filled.extend(taken.iter().map(|copy| copy.0.to_owned())))?;
+        let names = taken.iter().map(|copy| copy.volume.name.clone());
+        Awaited::update(|record| record.filled.extend(names))?;
         errors.extend(self.mark(&taken).err());
         match damage::check(&self.restic, run.night, record.damage.as_ref(), record.repaired_in) {
             Ok(health) => record.update(health),
@@ -182,67 +214,115 @@ impl Job {
         }
         write(&record)?;
         if record.damage.is_some() {
-            errors.push(
-                failure("the repository is damaged")
-                    .remedy("Check its disk. The next run saves the files again"),
-            );
+            errors.push(failure("the repository is damaged").remedy("See `sudo bramble status`"));
         }
-        errors.extend(self.finish(facts, &record, run, &taken, has_leftovers).err());
+        let result = self.confirm(facts, &record, run, &taken, carried);
+        errors.extend(
+            result
+                .and_then(|copies| self.expire(facts, &record, run, &copies, has_leftovers))
+                .err(),
+        );
         CommandError::all(errors)
     }
 
+    /// While the volume does not fit, the older half of its expendable copies expires.
+    fn save_making_room<'a>(
+        &self,
+        save: &'a Save,
+        run: Run,
+        can_prune: bool,
+    ) -> Result<Option<Taken<'a>>> {
+        let mut expendable = &save.expendable[..];
+        let mut attempt = save.clone();
+        loop {
+            match self.save(&attempt, run)? {
+                Outcome::Taken(id, quality) => {
+                    return Ok(Some(Taken { volume: &save.volume, id, quality }));
+                }
+                Outcome::Unmarked => return Ok(None),
+                Outcome::NoSpace if can_prune => {}
+                Outcome::NoSpace => return Err(self.lack_of_space()),
+            }
+            let (oldest, rest) = expendable.split_at(expendable.len().div_ceil(2));
+            // This also frees the space that the attempt has taken, which the next volume may need.
+            self.remove(&oldest.iter().map(String::as_str).collect(), true)?;
+            if oldest.is_empty() {
+                return Err(self.lack_of_space());
+            }
+            println_escaped!("{} does not fit, so its oldest copies have expired.", save.volume);
+            attempt.parent.take_if(|parent| oldest.contains(parent));
+            expendable = rest;
+        }
+    }
+
     /// Gives the snapshots that were `taken` the tags of their qualities.
-    fn mark(&self, taken: &[(&str, String, Quality)]) -> Result<()> {
+    fn mark(&self, taken: &[Taken<'_>]) -> Result<()> {
         for (tag, wanted) in [(COMPLETE, Quality::Complete), (IN_USE, Quality::InUse)] {
             let mut arguments = vec!["tag", "--add", tag, "--remove", INCOMPLETE];
-            let ids =
-                Vec::from_iter(taken.iter().filter(|copy| copy.2 == wanted).map(|copy| &*copy.1));
+            let ids = Vec::from_iter(
+                taken.iter().filter(|copy| copy.quality == wanted).map(|copy| &*copy.id),
+            );
             if !ids.is_empty() {
                 arguments.extend(ids);
-                self.restic.despite_locks(&|| self.restic.run(&arguments))?;
+                self.restic.run_locking(&arguments)?.into_output("tag")?;
             }
         }
         Ok(())
     }
 
-    /// Records what the repository now lists, and removes the expired copies.
-    fn finish(
+    /// Records and returns the copies that the repository now lists. Fails unless a restore would
+    /// take those that were `taken`.
+    fn confirm(
         &self,
         facts: &NightFacts,
         record: &JobRecord,
         run: Run,
-        taken: &[(&str, String, Quality)],
-        has_leftovers: bool,
-    ) -> Result<()> {
-        let copies = Catalog::read(&self.restic, &self.volumes, &facts.claimed)?.copies;
-        let mut newest = BTreeMap::new();
-        for copy in copies.iter().rev().filter(|copy| copy.is_whole()) {
-            newest.insert(&*copy.volume.name, copy);
-        }
+        taken: &[Taken<'_>],
+        carried: Option<String>,
+    ) -> Result<Vec<SavedCopy>> {
+        let Job { restic, volumes, .. } = self;
+        let copies = Catalog::read(restic, volumes, &facts.claimed)?.copies;
         // A restore may have filled a volume during this run.
-        let awaited = Awaited::read();
-        let has_own_files = |name: &str| awaited.as_ref().is_none_or(|all| all.has_own_files(name));
-        let has_returned = |name: &str| facts.is_awaited(name) && self.volumes.has_files(name);
-        newest.retain(|name, _| (facts.has(name) || has_returned(name)) && has_own_files(name));
-        Saved::record(&newest, record.damage.is_some(), &self.volumes, &self.restic.repository)?;
+        let mut known = facts.known();
+        known.extend(list(volumes, &facts.claimed)?);
+        Saved::record(
+            &copies,
+            &known,
+            volumes,
+            &restic.repository,
+            record.damage.is_some(),
+            carried,
+        )?;
+        folder::remove(VOLUMES_RUNNING)?;
         // `restic tag` succeeds even if it cannot write a snapshot.
-        let is_listed = |name| newest.get(name).is_some_and(|copy| copy.run == run);
-        if let Some((name, ..)) = taken.iter().find(|copy| !is_listed(copy.0)) {
-            return Err(failure(format!(
-                "restic has saved {name}, but does not list that copy as whole"
-            )));
+        for Taken { volume, quality, .. } in taken {
+            let newest = selection::newest(&selection::fitting(&copies, volume, volumes));
+            if newest.is_none_or(|copy| copy.run != run || copy.quality != *quality) {
+                return Err(failure(format!(
+                    "restic has saved {volume}, but does not list that copy as whole"
+                )));
+            }
         }
         println_lossy!("Saved {}.", counted(taken.len(), "volume"));
-        // An old copy may be the only intact one.
-        if record.damage.is_some() {
-            return Ok(());
-        }
+        Ok(copies)
+    }
+
+    fn expire(
+        &self,
+        facts: &NightFacts,
+        record: &JobRecord,
+        run: Run,
+        copies: &[SavedCopy],
+        has_leftovers: bool,
+    ) -> Result<()> {
+        let awaited = Awaited::read();
+        let is_awaited = |name: &str| awaited.as_ref().is_some_and(|all| !all.has_own_files(name));
         let expired =
-            retention::expired(&copies, run.night, &|name| facts.has(name) || !facts.knows_claims);
-        if expired.is_empty() && !has_leftovers {
+            retention::expired(copies, run.night, &facts.known(), &self.volumes, &is_awaited);
+        // After damage, an old copy may be the only intact one.
+        if record.damage.is_some() || expired.is_empty() && !has_leftovers {
             return Ok(());
         }
-        // restic refuses to prune while a snapshot lacks a blob.
         self.remove(&expired, record.repaired_in.is_none())
     }
 
@@ -250,7 +330,10 @@ impl Job {
     /// that for another night while another board uses the repository.
     fn remove(&self, expired: &BTreeSet<&str>, prunes: bool) -> Result<()> {
         // restic writes the data that it repacks before it removes any.
-        let limit = self.spare_bytes().map(|bytes| format!("--max-repack-size={}", bytes / 2));
+        let limit = self
+            .free_bytes()
+            .map(|bytes| bytes.saturating_sub(self.reserve))
+            .map(|bytes| format!("--max-repack-size={}", bytes / 2));
         let mut arguments = match (expired.is_empty(), prunes) {
             (true, false) => return Ok(()),
             (true, true) => vec!["prune"],
@@ -284,23 +367,28 @@ impl Job {
         files.filter(is_partial).map(|file| file.path()).collect()
     }
 
-    /// The free bytes beyond the reserve, if there is one.
-    fn spare_bytes(&self) -> Option<u64> {
-        let reserve = self.reserve?;
-        Some(
-            free_bytes(&folder::existing_part(self.restic.repository.dir()?))
-                .ok()?
-                .saturating_sub(reserve),
-        )
+    /// The free bytes on the disk of a local repository.
+    fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&folder::existing_part(self.restic.repository.dir()?)).ok()
+    }
+
+    fn is_full(&self) -> bool {
+        self.free_bytes().is_some_and(|bytes| bytes <= self.reserve)
     }
 }
 
-fn reserve(repository: &Repository, service: &Service) -> Option<u64> {
-    let own = repository.access(|| Placement::of(repository.dir()?))?;
+/// The bytes that the job leaves free on the disk of a local `repository`.
+fn reserve(repository: &Repository, service: &Service) -> u64 {
+    let Some(dir) = repository.dir() else { return 0 };
+    let own = repository.access(|| Placement::of(dir));
     let backups = service.variable("ETCD_BACKUP_DIR").map(Path::new);
     let mut places =
         backups.into_iter().chain([&*service.config.data_dir]).filter_map(Placement::of);
-    let store_bytes =
-        service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
-    places.any(|place| place.shares_file_system(&own)).then_some(RESERVED_BYTES + 2 * store_bytes)
+    let bytes = if own.is_some_and(|own| places.any(|place| place.shares_file_system(&own))) {
+        let status = service.local_status();
+        RESERVED_BYTES + 2 * status.map_or(0, |status| status.db_size_in_use.unsigned_abs())
+    } else {
+        RESERVED_BYTES.min(disk_bytes(dir) / 100 * MAX_RESERVED_PERCENT)
+    };
+    bytes + eviction_threshold(dir)
 }

@@ -1,4 +1,4 @@
-//! Creates the volumes' repository and its password.
+//! Creates the volumes' repository and its password, and has a backup carry that.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,8 @@ use crate::board::model::service::encryption::CHOICES;
 use crate::board::model::volumes::copies::Catalog;
 use crate::board::model::volumes::repository::VARIABLE;
 use crate::board::model::volumes::restic::{self, Restic};
-use crate::board::model::volumes::{PASSWORD, SETTINGS};
+use crate::board::model::volumes::saved::{Saved, carried_digest};
+use crate::board::model::volumes::{PASSWORD, SETTINGS, Volumes};
 use crate::terminal::{Result, failure};
 
 /// Returns the result of `read`, after it has created whatever is missing.
@@ -32,11 +33,6 @@ pub fn open(
         println_lossy!(
             "Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository."
         );
-        carried::refresh_or_warn(&service.config.dirs(), None);
-        // A stopped member takes that backup when it starts. After `k3s leave`, it stays off.
-        if service.config.backups.is_some() && service.is_running() {
-            back_up(service)?;
-        }
     }
     if !restic.repository.is_missing()
         && let Ok(catalog) = read()
@@ -44,6 +40,23 @@ pub fn open(
         return Ok(catalog);
     }
     create(restic, &format!("{PASSWORD} does not open it")).map(|()| Catalog::default())
+}
+
+/// Makes sure that a backup has the password and `restic.env` as they are now. Returns their
+/// [`carried_digest`], or `None` if no backup off this card can have them.
+pub fn carry(service: &Service, volumes: &Volumes) -> Result<Option<String>> {
+    carried::refresh_or_warn(&service.config.dirs(), None);
+    let digest = carried_digest(service);
+    if digest.is_none() || Saved::read(volumes).is_some_and(|saved| saved.carried == digest) {
+        return Ok(digest);
+    }
+    // A stopped member takes that backup when it starts. After `k3s leave`, it stays off.
+    if !service.is_running() || check_can_carry_password(service).is_err() {
+        return Ok(None);
+    }
+    back_up(service)?;
+    Saved::update(volumes, |saved| saved.carried.clone_from(&digest))?;
+    Ok(digest)
 }
 
 /// Fails if the backups may leave a new password out, so that only the card would have it.
@@ -80,10 +93,8 @@ fn create_password(restic: &Restic) -> Result<()> {
 /// restic refuses to overwrite a repository. `if_existing` ends the remedy for that case.
 fn create(restic: &Restic, if_existing: &str) -> Result<()> {
     let finished = restic::execute(&mut restic.command(&["init"]), &|_| false)?;
-    let remedy = if finished.says("permission denied") {
-        format!("Let root write there, as by NFS's no_root_squash, or set {VARIABLE} in {SETTINGS}")
-    } else {
-        format!("If the repository exists, {if_existing}")
-    };
+    let remedy = format!(
+        "If the repository exists, {if_existing}. If root may not write there, allow that, as by NFS's no_root_squash, or set {VARIABLE} in {SETTINGS}"
+    );
     finished.into_output("init").map(drop).map_err(|error| error.remedy(remedy))
 }

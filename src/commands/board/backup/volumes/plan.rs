@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::damage::{Damage, Health};
 use crate::board::model::volumes::awaited::Awaited;
-use crate::board::model::volumes::copies::{Run, SavedCopy};
-use crate::board::model::volumes::{Volume, VolumeSet};
+use crate::board::model::volumes::copies::{Quality, Run, SavedCopy};
+use crate::board::model::volumes::{Volume, VolumeSet, Volumes, retention, selection};
 
 /// The job's persistent state, in format 1. Without it, the next run reads every file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,15 +21,17 @@ pub struct JobRecord {
     pub damage: Option<Damage>,
     /// The night of the last repair, for as long as earlier copies lack what that has dropped.
     pub repaired_in: Option<i64>,
+    /// Whether the run has synced after its scan. Release 0.10.0's copies may have torn files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_synced: bool,
 }
 
 /// The results of the job's inspection.
 #[derive(Default)]
 pub struct NightFacts {
     pub present: VolumeSet,
+    /// While the store is off, these are the volumes that had claims when they were saved.
     pub claimed: VolumeSet,
-    /// Whether `claimed` comes from the store, and not from the last run.
-    pub knows_claims: bool,
     pub awaited: Option<Awaited>,
     /// From the newest.
     pub copies: Vec<SavedCopy>,
@@ -50,24 +52,21 @@ pub struct NightPlan {
 }
 
 /// One volume's part of a run.
+#[derive(Clone)]
 pub struct Save {
     pub volume: Volume,
     /// The snapshot from which restic takes the files that look unchanged. Without one, it reads all.
     pub parent: Option<String>,
-    /// The volume awaits its files, so this copy stays incomplete, and displaces none.
+    /// The volume awaits its files, so this copy displaces none.
     pub is_awaited: bool,
+    /// The snapshots that expire early if the volume does not fit, from the oldest.
+    pub expendable: Vec<String>,
 }
 
 impl NightFacts {
-    /// Whether the volume `name` exists or is claimed.
-    pub fn has(&self, name: &str) -> bool {
-        self.present.contains_key(name) || self.claimed.contains_key(name)
-    }
-
-    /// Whether a new card has yet to get the saved files of the volume `name`.
-    pub fn is_awaited(&self, name: &str) -> bool {
-        self.awaited.as_ref().is_some_and(|record| !record.has_own_files(name))
-            && self.copies.iter().any(|copy| copy.volume.name == name && copy.is_whole())
+    /// The volumes that exist or are claimed.
+    pub fn known(&self) -> VolumeSet {
+        self.present.clone().into_iter().chain(self.claimed.clone()).collect()
     }
 }
 
@@ -83,9 +82,16 @@ impl JobRecord {
     }
 }
 
-pub fn decide(facts: &NightFacts) -> NightPlan {
-    let newest = facts.copies.first().map(|copy| copy.run).unwrap_or_default();
-    let is_extra = newest.sequence > 0 && facts.copies.iter().any(|copy| copy.date == facts.today);
+pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
+    // A volume may have come from another board, or this board may have had another name.
+    let mut earlier = Vec::from_iter(facts.copies.iter().filter(|copy| copy.board == place.node));
+    for volume in facts.known().values() {
+        earlier.extend(selection::fitting(&facts.copies, volume, place));
+    }
+    let newest =
+        earlier.iter().map(|copy| copy.run).max_by_key(|run| run.sequence).unwrap_or_default();
+    let last_night = earlier.iter().map(|copy| copy.run.night).max().unwrap_or_default();
+    let is_extra = newest.sequence > 0 && earlier.iter().any(|copy| copy.date == facts.today);
     let last = if facts.last.repository == facts.repository {
         facts.last.clone()
     } else {
@@ -93,7 +99,7 @@ pub fn decide(facts: &NightFacts) -> NightPlan {
     };
     let run = Run {
         sequence: newest.sequence + 1,
-        night: newest.night + i64::from(!is_extra),
+        night: last_night + i64::from(!is_extra),
         repaired_in: last.repaired_in,
     };
 
@@ -101,7 +107,7 @@ pub fn decide(facts: &NightFacts) -> NightPlan {
     let is_unchanged = |then: &Option<String>, now: &Option<String>| then.is_some() && then == now;
     let has_kept_power =
         is_unchanged(&last.boot, &facts.boot) || is_unchanged(&last.power_cuts, &facts.power_cuts);
-    let trusts_copies = has_kept_power && last.damage.is_none();
+    let trusts_copies = has_kept_power && last.damage.is_none() && last.is_synced;
     let record = JobRecord {
         repository: facts.repository.clone(),
         boot: facts.boot.clone(),
@@ -111,25 +117,26 @@ pub fn decide(facts: &NightFacts) -> NightPlan {
         } else {
             run.sequence
         },
+        is_synced: true,
         ..last
     };
     let save = |volume: &Volume| {
-        let last = facts.copies.iter().find(|copy| copy.volume.name == volume.name);
-        let trusted = last.filter(|copy| copy.run.sequence >= record.trusted_from);
+        let fitting = selection::fitting(&facts.copies, volume, place);
+        let is_trusted = |copy: &&&SavedCopy| {
+            let is_here = copy.board == place.node && copy.volume.name == volume.name;
+            is_here && copy.quality == Quality::Complete && copy.run.sequence >= record.trusted_from
+        };
+        let is_awaited = facts.awaited.as_ref().is_some_and(|all| !all.has_own_files(&volume.name))
+            && selection::newest(&fitting).is_some();
+        let expendable = if is_awaited { Vec::new() } else { retention::expendable(&fitting) };
         Save {
             volume: volume.clone(),
-            parent: trusted.map(|copy| copy.id.clone()),
-            is_awaited: facts.is_awaited(&volume.name),
+            parent: fitting.iter().find(is_trusted).map(|copy| copy.id.clone()),
+            is_awaited,
+            expendable: expendable.into_iter().map(str::to_owned).collect(),
         }
     };
     NightPlan { run, saves: facts.present.values().map(save).collect(), record }
-}
-
-/// The volumes that had claims in the last run that has `copies`.
-pub fn last_claimed(copies: &[SavedCopy]) -> VolumeSet {
-    let last = copies.iter().take_while(|copy| copy.run == copies[0].run);
-    let claimed = last.map(|copy| &copy.volume).filter(|volume| volume.claim.is_some());
-    claimed.map(|volume| (volume.name.clone(), volume.clone())).collect()
 }
 
 #[cfg(test)]
@@ -141,9 +148,14 @@ mod tests {
 
     const RECORD: &str = include_str!("../../../../../tests/compat/fixtures/volumes-job-1.json");
 
+    fn decide(facts: &NightFacts) -> NightPlan {
+        super::decide(facts, &Volumes::default())
+    }
+
     /// The facts one night after the fixture's run, whose damage is mended.
     fn facts() -> NightFacts {
-        let last = JobRecord { damage: None, ..serde_json::from_str(RECORD).unwrap() };
+        let last =
+            JobRecord { damage: None, is_synced: true, ..serde_json::from_str(RECORD).unwrap() };
         NightFacts {
             present: [("a".into(), Volume::unclaimed("a"))].into(),
             copies: vec![SavedCopy { date: date(2027, 1, 5), ..copy(9, 4, None) }],
@@ -185,7 +197,15 @@ mod tests {
             (NightFacts { boot: other(), power_cuts: other(), ..facts() }, true),
             (NightFacts { boot: other(), power_cuts: None, ..facts() }, true),
             (NightFacts { repository: other(), ..facts() }, true),
-            (NightFacts { last: damaged, ..facts() }, true),
+            (NightFacts { last: JobRecord { is_synced: true, ..damaged }, ..facts() }, true),
+            (NightFacts { last: JobRecord { is_synced: false, ..facts().last }, ..facts() }, true),
+            (
+                NightFacts {
+                    copies: vec![SavedCopy { quality: Quality::InUse, ..copy(9, 4, None) }],
+                    ..facts()
+                },
+                true,
+            ),
         ] {
             let plan = decide(&facts);
             assert_eq!(plan.saves[0].parent.is_none(), rereads);

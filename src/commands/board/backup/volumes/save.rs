@@ -3,27 +3,53 @@
 //! A copy is a state that the volume has had if the files' metadata is the same before and after
 //! restic's pass. Otherwise a second pass reads what has changed, and then a third while the writers
 //! are frozen. Only the metadata decides, so a writer that escapes the freeze causes no wrong verdict.
+//!
+//! A write through a mapping changes a file's times only if its page is clean. So:
+//!
+//! - A pass scans, and then syncs. Every later write shows in the second scan, or in the next run.
+//! - restic takes a file that looks unchanged from the parent snapshot, so that must have its last
+//!   contents. The parent is a consistent copy, or a pass whose changed files have got a new ctime.
 
 use std::fs::File;
-use std::path::Path;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bramble_core::go::format_bytes;
+use serde_json::Value;
+use walkdir::WalkDir;
 
 use super::Job;
 use super::plan::Save;
-use super::writers::Writers;
-use crate::board::model::volumes::copies::{self, Quality, Run};
-use crate::board::model::volumes::tree::Tree;
-use crate::board::model::volumes::{STAGING, Volume, restic};
+use super::writers::{MAX_FREEZE, Writers};
+use crate::board::model::volumes::STAGING;
+use crate::board::model::volumes::copies::{Quality, Run, SavedCopy};
+use crate::board::model::volumes::restic::{self, Finished};
+use crate::board::model::volumes::tree::{MARKERS, Tree};
 use crate::terminal::{CommandError, Result, failure};
 
-/// The passes during which the writers run.
-const PLAIN_PASSES: usize = 2;
 /// restic's exit code if it has saved a snapshot without some files.
 const SOME_UNREAD: i32 = 3;
-/// Before 0.18, only this text of `ENOENT` tells a file that has vanished from one that is unreadable.
-const VANISHED: &str = ": no such file or directory";
-const UNREAD_SUMMARY: &str = "Warning: at least one source file could not be read";
+
+/// The result of saving one volume, unless that has failed.
+pub enum Outcome {
+    /// The id of the new snapshot, and the quality that it deserves.
+    Taken(String, Quality),
+    /// Nothing is to be marked: the volume has been deleted, or awaits its files.
+    Unmarked,
+    NoSpace,
+}
+
+/// One volume on its way into the repository.
+struct Saver<'a> {
+    job: &'a Job,
+    save: &'a Save,
+    run: Run,
+    dir: PathBuf,
+    excluded: Vec<PathBuf>,
+    /// Whether the repository's server keeps its data in this volume, which is then left out.
+    holds_repository: bool,
+}
 
 /// One `restic backup` that has taken a snapshot.
 struct Pass {
@@ -31,106 +57,164 @@ struct Pass {
     bytes: u64,
     has_changed: bool,
     has_read_errors: bool,
+    duration: Duration,
 }
 
 impl Job {
-    /// Returns the id of the new snapshot and the quality that it deserves, or `None` if it must stay
-    /// incomplete although nothing has failed.
-    pub(super) fn save(&self, save: &Save, run: Run) -> Result<Option<(String, Quality)>> {
+    pub(super) fn save(&self, save: &Save, run: Run) -> Result<Outcome> {
         let volume = &save.volume;
         self.volumes.check_is_mounted(&volume.name)?;
-        let dir = &self.volumes.path(&volume.name);
-        let last = self.take_passes(save, dir, run);
+        let dir = self.volumes.path(&volume.name);
+        let mut excluded = self.volumes.excluded.clone();
+        excluded.retain(|path| path.starts_with(&dir));
+        excluded.push(dir.join(STAGING));
+        let is_key =
+            |entry: walkdir::DirEntry| self.keys.iter().any(|key| entry.path().ends_with(key));
+        let holds_repository =
+            !self.keys.is_empty() && WalkDir::new(&dir).into_iter().flatten().any(is_key);
+        let saver = Saver { job: self, save, run, dir, excluded, holds_repository };
+        let last = saver.take_passes();
         // A name that is not UTF-8 has lost its bytes, and must not pass for a deleted directory.
-        if !dir.exists() && !volume.name.contains(char::REPLACEMENT_CHARACTER) {
+        if !saver.dir.exists() && !volume.name.contains(char::REPLACEMENT_CHARACTER) {
             self.volumes.check_is_mounted(&volume.name)?;
             println_escaped!("{volume} has been deleted meanwhile.");
-            return Ok(None);
+            return Ok(Outcome::Unmarked);
         }
-        let last = last?;
+        let Some(last) = last? else { return Ok(Outcome::NoSpace) };
         if last.has_read_errors {
             return Err(failure("restic could not read the files above")
-                .outcome("The last complete copy is kept")
+                .outcome("The others are saved, and the last complete copy is kept")
                 .remedy("Look for errors of their disk in `sudo dmesg`"));
         }
-        let (quality, remark) = match (save.is_awaited, last.has_changed) {
-            (true, _) => (None, ", which do not replace the files that it awaits"),
-            (false, true) => {
-                (Some(Quality::InUse), ", taken while in use. Its last consistent copy is kept too")
-            }
-            (false, false) => (Some(Quality::Complete), ""),
+        let (outcome, remark) = if save.is_awaited {
+            (Outcome::Unmarked, ", which do not replace the files that it awaits")
+        } else if last.has_changed {
+            let remark = ", taken while in use. Its last consistent copy is kept too";
+            (Outcome::Taken(last.id, Quality::InUse), remark)
+        } else {
+            let remark = if holds_repository { ", because it holds the repository" } else { "" };
+            (Outcome::Taken(last.id, Quality::Complete), remark)
         };
         println_escaped!("{volume}: {}{remark}.", format_bytes(last.bytes));
-        Ok(quality.map(|quality| (last.id, quality)))
+        Ok(outcome)
     }
 
-    fn take_passes(&self, save: &Save, dir: &Path, run: Run) -> Result<Pass> {
-        let take = |parent: Option<&str>, writers: &Writers| {
-            self.restic.despite_locks(&|| {
-                // A write through a mapping changes a file's times only if its page is clean.
-                _ = File::open(dir).map(rustix::fs::syncfs);
-                writers.while_frozen(|| self.pass(&save.volume, dir, run, parent))?
-            })?
-        };
-        let mut last = take(save.parent.as_deref(), &Writers::default())?;
-        for number in 1..=PLAIN_PASSES {
-            if !last.has_changed || last.has_read_errors || save.is_awaited || !dir.exists() {
-                break;
-            }
-            let writers =
-                if number == PLAIN_PASSES { Writers::of(dir) } else { Writers::default() };
-            if number == PLAIN_PASSES && writers.is_empty() {
-                break;
-            }
-            last = take(Some(&last.id), &writers)?;
-        }
-        Ok(last)
-    }
-
-    /// Only the outer error can be due to another process's lock.
-    fn pass(
-        &self,
-        volume: &Volume,
-        dir: &Path,
-        run: Run,
-        parent: Option<&str>,
-    ) -> Result<Result<Pass>> {
-        if self.spare_bytes() == Some(0) {
-            return Ok(Err(self.lack_of_space()));
-        }
-        let mut excluded = self.volumes.excluded.clone();
-        excluded.retain(|path| path.starts_with(dir));
-        excluded.push(dir.join(STAGING));
-        let before = Tree::scan(dir, &excluded);
-        let mut command = self.restic.command(&["backup"]);
-        command.args(copies::labels(&self.volumes, volume, run, &before));
-        command.arg(parent.map_or("--force".to_owned(), |id| format!("--parent={id}")));
-        command.args(excluded.iter().map(|path| format!("--exclude={}", restic::pattern(path))));
-        let finished = restic::execute(command.arg(dir), &|_| self.spare_bytes() == Some(0))?;
-        let mut lines = finished.output.lines();
-        let id = lines.find_map(|line| line.strip_circumfix("snapshot ", " saved"));
-        let (Some(id), Some(code @ (0 | SOME_UNREAD))) = (id, finished.code) else {
-            return if finished.was_stopped {
-                Ok(Err(self.lack_of_space()))
-            } else {
-                Err(finished.error("backup"))
-            };
-        };
-        let has_changed = Tree::scan(dir, &excluded).fingerprint != before.fingerprint;
-        let have_vanished =
-            finished.messages.iter().all(|line| line.ends_with(VANISHED) || line == UNREAD_SUMMARY);
-        Ok(Ok(Pass {
-            id: id.to_owned(),
-            bytes: before.bytes,
-            has_changed,
-            has_read_errors: code == SOME_UNREAD && !(has_changed && have_vanished),
-        }))
-    }
-
-    fn lack_of_space(&self) -> CommandError {
-        let reserve = format_bytes(self.reserve.unwrap_or_default());
-        failure(format!("it does not fit the repository's disk, whose last {reserve} are reserved for the store and its backups"))
+    pub(super) fn lack_of_space(&self) -> CommandError {
+        let reserve = format_bytes(self.reserve);
+        failure(format!("it does not fit the repository's disk, whose last {reserve} are reserved"))
             .outcome("The last complete copy is kept")
-            .remedy("Free some space, or use a larger disk")
+            .remedy(format!(
+                "Free some space, use a larger disk, or leave a directory out by creating {} in it",
+                MARKERS[0]
+            ))
     }
+}
+
+impl Saver<'_> {
+    /// Returns the last pass, or `None` if the repository's disk is full.
+    fn take_passes(&self) -> Result<Option<Pass>> {
+        let is_repeated = |pass: &Pass| {
+            pass.has_changed && !pass.has_read_errors && !self.save.is_awaited && self.dir.exists()
+        };
+        let second = match self.pass(self.save.parent.as_deref(), &Writers::default())? {
+            Some(first) if is_repeated(&first) => {
+                self.pass(Some(&first.id), &Writers::default())?
+            }
+            last => return Ok(last),
+        };
+        match second {
+            // The third pass takes about as long as the second, and helps only if it ends frozen.
+            Some(second) if is_repeated(&second) && second.duration < MAX_FREEZE => {
+                let writers = Writers::of(&self.dir);
+                if writers.is_empty() {
+                    Ok(Some(second))
+                } else {
+                    self.pass(Some(&second.id), &writers)
+                }
+            }
+            last => Ok(last),
+        }
+    }
+
+    fn pass(&self, parent: Option<&str>, writers: &Writers) -> Result<Option<Pass>> {
+        if self.job.is_full() {
+            return Ok(None);
+        }
+        let mut before = Tree::default();
+        let mut after = Tree::default();
+        let mut duration = Duration::ZERO;
+        let finished = self.job.restic.despite_locks(&mut || {
+            // This shortens the sync that counts, for which the writers may be frozen.
+            self.sync();
+            writers.while_frozen(&self.job.last_thaw, || {
+                let start = Instant::now();
+                before = self.scan(None);
+                self.sync();
+                let finished = self.back_up(parent, &before);
+                after = self.scan(Some(&before));
+                duration = start.elapsed();
+                finished
+            })?
+        })?;
+        after.invalidate_changed();
+        let summaries = finished.output.lines().rev().filter_map(|line| restic::parse(line).ok());
+        let id = summaries.map(|mut line: Value| line["snapshot_id"].take()).find(Value::is_string);
+        let (Some(Value::String(id)), Some(code @ (0 | SOME_UNREAD))) = (id, finished.code) else {
+            let is_full = finished.was_stopped || self.job.is_full();
+            return if is_full { Ok(None) } else { Err(finished.error("backup")) };
+        };
+        let has_changed = after.stamps != before.stamps;
+        // Before 0.18, restic also fails for a file that vanishes.
+        let failed = &finished.failed_files;
+        let have_vanished =
+            || has_changed && !failed.is_empty() && !failed.iter().any(|file| is_unreadable(file));
+        let has_read_errors = code == SOME_UNREAD && !have_vanished();
+        Ok(Some(Pass { id, bytes: before.bytes, has_changed, has_read_errors, duration }))
+    }
+
+    fn sync(&self) {
+        _ = File::open(&self.dir).map(rustix::fs::syncfs);
+    }
+
+    fn scan(&self, earlier: Option<&Tree>) -> Tree {
+        if self.holds_repository {
+            Tree::left_out()
+        } else {
+            Tree::scan(&self.dir, &self.excluded, earlier)
+        }
+    }
+
+    fn back_up(&self, parent: Option<&str>, tree: &Tree) -> Result<Finished> {
+        let copy = SavedCopy {
+            board: self.job.volumes.node.clone(),
+            volume: self.save.volume.clone(),
+            quality: if self.save.is_awaited { Quality::Awaited } else { Quality::Incomplete },
+            run: self.run,
+            bytes: Some(tree.bytes),
+            sparse_files: tree.sparse_files.clone(),
+            left_out: tree.left_out.clone(),
+            ..SavedCopy::default()
+        };
+        let mut command = self.job.restic.command(&["backup", "--json", "--quiet"]);
+        command.args(copy.labels());
+        command.arg(parent.map_or("--force".to_owned(), |id| format!("--parent={id}")));
+        command.args(MARKERS.map(|marker| format!("--exclude-if-present={marker}")));
+        let mut patterns = Vec::from_iter(self.excluded.iter().map(|path| restic::pattern(path)));
+        patterns.extend(self.holds_repository.then(|| restic::pattern(&self.dir) + "/*"));
+        command.args(patterns.iter().map(|pattern| format!("--exclude={pattern}")));
+        restic::execute(command.arg(&self.dir), &|_| self.job.is_full())
+    }
+}
+
+/// Whether `path` still exists, and cannot be read.
+fn is_unreadable(path: &Path) -> bool {
+    let read = path.symlink_metadata().and_then(|entry| {
+        if entry.is_file() {
+            io::copy(&mut File::open(path)?, &mut io::sink())?;
+        } else if entry.is_dir() {
+            path.read_dir()?.try_for_each(|entry| entry.map(drop))?;
+        }
+        Ok(())
+    });
+    read.is_err_and(|error| error.kind() != ErrorKind::NotFound)
 }

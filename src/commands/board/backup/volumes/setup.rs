@@ -1,26 +1,32 @@
 //! The part of `backup DIR` that turns the volumes' job on.
 
 use bramble_core::backup::Destination;
+use bramble_core::escape::shell_argument;
 use bramble_core::go::format_bytes;
+use bramble_core::host::free_bytes;
 use bramble_core::plural::counted;
 
+use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::k3s::Installation;
 use crate::board::model::service::Service;
-use crate::board::model::volumes::coverage::Saved;
-use crate::board::model::volumes::repository::Repository;
+use crate::board::model::volumes::repository::{Repository, VARIABLE};
+use crate::board::model::volumes::saved::Saved;
 use crate::board::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
-use crate::board::model::volumes::tree::Tree;
-use crate::board::model::volumes::{Volumes, claims, restic};
+use crate::board::model::volumes::tree::{MARKERS, Tree};
+use crate::board::model::volumes::{RESTORE, Volumes, claims, restic};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
-use crate::terminal::{Plan, Result, failure};
+use crate::terminal::{Plan, Result};
 
 /// The plan for the volumes' job, given a new destination of the store's backups.
 pub struct VolumeSetup {
     choice: Choice,
     repository: Result<Repository>,
-    has_restic: bool,
+    /// The repository that has the copies so far, if that is another one.
+    earlier: Option<Repository>,
+    version: Result<(u32, u32)>,
+    volumes: Option<Volumes>,
     /// The bytes of each volume.
     sizes: Vec<u64>,
 }
@@ -28,22 +34,34 @@ pub struct VolumeSetup {
 impl VolumeSetup {
     /// `None` for the package's own directory, which is no place for the volumes' copies.
     pub fn inspect(service: &Service, destination: &Destination) -> Option<VolumeSetup> {
-        let dir = match destination {
-            Destination::Directory(dir) if dir.as_os_str() == DEFAULT_BACKUP_DIR => return None,
-            Destination::Directory(dir) => Some(&**dir),
-            Destination::Bucket(_) => None,
-        };
+        if matches!(destination, Destination::Directory(dir) if dir.as_os_str() == DEFAULT_BACKUP_DIR)
+        {
+            return None;
+        }
         let choice = Choice::read();
-        let sizes = if choice == Choice::Declined {
-            None
-        } else {
-            with_elapsed("Measuring the volumes", || sizes(service))
+        let volumes = Installation::read().and_then(|k3s| Volumes::of(&k3s, service)).ok();
+        let sizes = match &volumes {
+            Some(volumes) if choice != Choice::Declined => {
+                with_elapsed("Measuring the volumes", || sizes(volumes, service))
+            }
+            _ => None,
         };
+        let repository = Repository::beside(Some(destination));
+        let has_copies =
+            volumes.as_ref().and_then(Saved::read).is_some_and(|saved| !saved.copies.is_empty());
+        let is_other = |earlier: &Repository| {
+            repository.as_ref().is_ok_and(|new| new.label() != earlier.label())
+        };
+        let earlier =
+            if has_copies { Repository::unverified(service).ok().filter(is_other) } else { None };
+        let sizes = sizes.unwrap_or_default();
         Some(VolumeSetup {
             choice,
-            repository: Repository::beside(dir),
-            has_restic: restic::is_installed(),
-            sizes: sizes.unwrap_or_default(),
+            repository,
+            earlier,
+            version: restic::version(),
+            volumes,
+            sizes,
         })
     }
 
@@ -67,8 +85,16 @@ impl VolumeSetup {
                     "restic saves {size} to {}, now and every night. {FREEZE_NOTICE}",
                     repository.label()
                 ));
-                if !self.has_restic {
-                    plan.say(format!("For that, run: {}", restic::INSTALL));
+                if let Err(error) = &self.version {
+                    plan.say(format!("First, {error}."));
+                }
+                plan.lines.extend(self.lack_of_space(repository));
+                if let Some(earlier) = &self.earlier {
+                    let variable = shell_argument(&format!("{VARIABLE}={}", earlier.label()));
+                    plan.say(format!(
+                        "The earlier copies stay where they are. To restore one, run: {}",
+                        RESTORE.replacen("sudo", &format!("sudo env {variable}"), 1)
+                    ));
                 }
             }
             Err(_) if self.sizes.is_empty() => {}
@@ -76,38 +102,47 @@ impl VolumeSetup {
         }
     }
 
+    /// The warning if the volumes exceed the free space of a new `repository`.
+    fn lack_of_space(&self, repository: &Repository) -> Option<String> {
+        let free = free_bytes(&folder::existing_part(repository.dir()?)).ok()?;
+        let spare = free.saturating_sub(super::RESERVED_BYTES);
+        (repository.is_missing() && self.sizes.iter().sum::<u64>() > spare).then(|| format!(
+            "Warning: the volumes may not fit, because that disk has room for only {}. To leave a directory out, create {} in it.",
+            format_bytes(spare),
+            MARKERS[0]
+        ))
+    }
+
     /// Enables the timer, and starts the first run.
     pub fn apply(&self, agreement: Agreement<'_>) -> Result<()> {
-        let (Ok(repository), Choice::On | Choice::Open) = (&self.repository, self.choice) else {
-            return Ok(());
-        };
-        // The status cannot tell that a share has been emptied.
-        if repository.is_missing() {
-            Saved::disown()?;
-        }
-        timer::turn_on()?;
-        timer::start_run()?;
-        if self.sizes.is_empty() {
+        if self.choice == Choice::Declined {
             return Ok(());
         }
-        if self.has_restic {
-            println_lossy!(
+        if let Ok(repository) = &self.repository {
+            // The status cannot tell that a share has been emptied.
+            if let Some(volumes) = &self.volumes
+                && repository.is_missing()
+            {
+                Saved::update(volumes, |saved| saved.repository = Some(String::new()))?;
+            }
+            timer::turn_on()?;
+            timer::start_run()?;
+        }
+        match self.repository.as_ref().and(self.version.as_ref()) {
+            _ if self.sizes.is_empty() => {}
+            Ok(_) => println_lossy!(
                 "The volumes are being saved. `sudo bramble status` counts those that are done."
-            );
-        } else {
-            let remedy =
-                format!("Run: {} && sudo systemctl start bramble-volumes", restic::INSTALL);
-            agreement.leave_undone(
-                failure("the volumes are not saved, because restic is missing").remedy(remedy),
-            );
+            ),
+            Err(error) => {
+                agreement.leave_undone(error.clone().within("the volumes are not saved, because"))
+            }
         }
         Ok(())
     }
 }
 
-fn sizes(service: &Service) -> Option<Vec<u64>> {
-    let volumes = Volumes::of(&Installation::read().ok()?, service).ok()?;
+fn sizes(volumes: &Volumes, service: &Service) -> Option<Vec<u64>> {
     let claimed = volumes.claimed(&claims::read(service).unwrap_or_default());
-    let size = |name: String| Tree::scan(&volumes.path(&name), &volumes.excluded).bytes;
+    let size = |name: String| Tree::scan(&volumes.path(&name), &volumes.excluded, None).bytes;
     Some(volumes.present(&claimed).ok()?.into_keys().map(size).collect())
 }

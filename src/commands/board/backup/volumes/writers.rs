@@ -7,6 +7,7 @@
 //! Each line of [`VOLUMES_FROZEN`] has a value and the file to which it must be written in order to
 //! thaw one cgroup. It is written first, so the unit's `ExecStopPost` can thaw them after a kill.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -24,7 +25,9 @@ use crate::terminal::Result;
 
 /// A liveness probe with the default settings fails after 20 s at the earliest. The plans promise
 /// 15 s, and this job may be slow to get the processor.
-const MAX_FREEZE: Duration = Duration::from_secs(13);
+pub const MAX_FREEZE: Duration = Duration::from_secs(13);
+/// The least time between two freezes. Such a probe runs every 10 s, so one succeeds in between.
+const MIN_THAW: Duration = Duration::from_secs(12);
 /// How long the kernel may take to stop the processes. One in a system call stops after that.
 const MAX_FREEZING: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -89,10 +92,18 @@ impl Writers {
         self.0.is_empty()
     }
 
-    /// Runs `work`. The writers are frozen until it ends, but for at most [`MAX_FREEZE`].
-    pub fn while_frozen<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
+    /// Runs `work`. The writers are frozen until it ends, but for at most [`MAX_FREEZE`]. A Pod
+    /// may have several volumes, so this first waits for [`MIN_THAW`] after the `last_thaw`.
+    pub fn while_frozen<T>(
+        &self,
+        last_thaw: &Cell<Option<Instant>>,
+        work: impl FnOnce() -> T,
+    ) -> Result<T> {
         if self.is_empty() {
             return Ok(work());
+        }
+        if let Some(last) = last_thaw.get() {
+            sleep(MIN_THAW.saturating_sub(last.elapsed()));
         }
         let line = |(dir, freezer): &Cgroup| {
             format!("{} {}\n", freezer.thawed, dir.join(freezer.control).display())
@@ -117,6 +128,7 @@ impl Writers {
         let result = work();
         drop(working);
         let time = timer.join().expect("a panic aborts the process");
+        last_thaw.set(Some(start + time));
         println_lossy!("Paused the writers of a volume for {:.1} s.", time.as_secs_f64());
         Ok(result)
     }

@@ -19,6 +19,7 @@ use crate::board::model::k3s::files::{
 use crate::board::model::k3s::installation::TOKEN;
 use crate::board::model::k3s::{K3sRecord, Settings, record};
 use crate::board::model::service::encryption::Encryption;
+use crate::board::model::volumes;
 use crate::terminal::Result;
 
 /// k3s's settings that hold a board's addresses.
@@ -99,14 +100,15 @@ impl Description {
         [named_by_settings(&settings), named_by_files(&self.files, &settings)].concat()
     }
 
-    /// The `carried` files, without those in k3s's directory that it does not read. Another program
-    /// may rewrite such a file all day.
+    /// The `carried` files, without those in k3s's directory that neither k3s nor restic reads. Another
+    /// program may rewrite such a file all day.
     pub fn essentials(carried: &[Attachment]) -> Vec<&Attachment> {
         let description = Description::of(carried);
         let settings = description.settings();
         let named = description.named_paths();
         let is_read = |path: &Path| {
             named.iter().any(|named| named == path)
+                || volumes::is_repository_file(path)
                 || settings.iter().any(|known| known.is_config_file(path))
         };
         carried

@@ -13,6 +13,7 @@ use crate::board::model::k3s::files::{
 use crate::board::model::k3s::installation::TOKEN;
 use crate::board::model::k3s::{Installation, K3sFacts, K3sRecord, additions};
 use crate::board::model::service::Service;
+use crate::board::model::volumes::{PASSWORD, SETTINGS, is_repository_file};
 use crate::terminal::Result;
 
 /// kubeadm's CAs, certificates and service account key.
@@ -63,6 +64,12 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
             .chain([&Path::new(SERVICE_RECORD)])
             .any(|place| file.path().starts_with(place))
     });
+    // The volumes' repository needs these two whether k3s runs or not.
+    if Path::new(PASSWORD).exists() {
+        settings.retain(|file| !is_repository_file(file.path()));
+        settings.extend(read(Path::new(PASSWORD))?);
+        settings.extend(read(Path::new(SETTINGS))?);
+    }
     files.extend(settings);
     let former = ServiceRecord::find(kept);
     let mut record = service

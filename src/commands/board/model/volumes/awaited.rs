@@ -1,5 +1,6 @@
-//! The record that a new card's volumes await their files. It exists until `restore --volumes` has
-//! seen each volume filled, or the owner has removed it.
+//! The record that volumes await their files: on a new card, or after a restore has begun. It exists
+//! until a restore has seen each volume filled, or the owner has removed it. Meanwhile, what the job
+//! saves of such a volume displaces no copy, and none of its copies expires.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::REMAINING;
 use crate::terminal::Result;
 
-/// Every volume that has a good copy is awaited, apart from those that are named here.
+/// On a new card, every volume that has a copy is awaited, apart from those that are named here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Awaited {
@@ -24,6 +25,12 @@ pub struct Awaited {
     /// Whether the last card has died before its volumes were restored. A disk may then have
     /// survived with the files that an application has written into an empty volume.
     pub is_inherited: bool,
+    /// The volumes whose restores have begun and not finished.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub begun: BTreeSet<String>,
+    /// Whether this is no new card, so that only those are awaited.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_limited: bool,
 }
 
 /// The command that brings the files back, after any that it needs first.
@@ -54,13 +61,19 @@ impl Awaited {
         present.retain(|name| volumes.has_files(name));
         let _lock = folder::lock_records();
         let record = match Awaited::read() {
-            Some(earlier) => Awaited {
+            Some(earlier) if !earlier.is_limited => Awaited {
                 host,
                 survivors: &earlier.survivors & &present,
                 filled: earlier.filled.into_iter().filter(|name| volumes.has_files(name)).collect(),
                 ..earlier
             },
-            None => Awaited { host, survivors: present, filled: BTreeSet::new(), is_inherited },
+            earlier => Awaited {
+                host,
+                survivors: present,
+                is_inherited,
+                is_limited: false,
+                ..earlier.unwrap_or_default()
+            },
         };
         record.write()
     }
@@ -71,6 +84,28 @@ impl Awaited {
         let Some(mut record) = Awaited::read() else { return Ok(()) };
         change(&mut record);
         record.write()
+    }
+
+    /// Records that a restore of the volume `name` begins.
+    pub fn begin_volume(name: &str) -> Result<()> {
+        let _lock = folder::lock_records();
+        let mut record =
+            Awaited::read().unwrap_or(Awaited { is_limited: true, ..Awaited::default() });
+        record.begun.insert(name.to_owned());
+        record.write()
+    }
+
+    /// Records that the volume `name` has got its files.
+    pub fn end_volume(name: &str) -> Result<()> {
+        let _lock = folder::lock_records();
+        let Some(mut record) = Awaited::read() else { return Ok(()) };
+        record.begun.remove(name);
+        record.filled.insert(name.to_owned());
+        if record.is_limited && record.begun.is_empty() {
+            folder::remove(Awaited::path())
+        } else {
+            record.write()
+        }
     }
 
     /// Removes the record.
@@ -87,7 +122,8 @@ impl Awaited {
     pub fn has_own_files(&self, name: &str) -> bool {
         // The record is made before the store tells which directories have nested volumes.
         let has_survived = self.survivors.iter().any(|top| Path::new(name).starts_with(top));
-        has_survived && !self.is_inherited || self.filled.contains(name)
+        let is_settled = has_survived && !self.is_inherited || self.filled.contains(name);
+        (self.is_limited || is_settled) && !self.begun.contains(name)
     }
 }
 

@@ -24,6 +24,8 @@ const PREFIX: &str = "/registry/persistentvolumes/";
 const PAGE_SIZE: i64 = 64;
 /// The annotation with which k3s's provisioner marks its volumes.
 const PROVISIONER: (&str, &str) = ("pv.kubernetes.io/provisioned-by", "rancher.io/local-path");
+/// The provisioner's annotation for the node. Its `nodeAffinityKey` may select that by another label.
+const SELECTED_NODE: &str = "local.path.provisioner/selected-node";
 const HOST_NAME_KEYS: [&str; 2] = ["kubernetes.io/hostname", "metadata.name"];
 
 /// A PersistentVolume that is or was bound.
@@ -34,6 +36,8 @@ pub struct Claim {
     pub persistent_volume: String,
     /// Whether k3s's provisioner has created the directory.
     pub is_provisioned: bool,
+    /// Whether the claim has been deleted. A new one may have its name.
+    pub is_released: bool,
     /// `None` for storage other than a node's directory.
     pub path: Option<PathBuf>,
     /// The nodes that have that directory. If there are none, any node may.
@@ -54,6 +58,11 @@ macro_rules! message {
 message!(PersistentVolume {
     #[prost(message, tag = "1")] metadata: Option<Metadata>,
     #[prost(message, tag = "2")] spec: Option<Spec>,
+    #[prost(message, tag = "3")] status: Option<Status>,
+});
+message!(Status {
+    #[prost(string, tag = "1")]
+    phase: String,
 });
 message!(Metadata { #[prost(btree_map = "string, string", tag = "12")] annotations: BTreeMap<String, String>, });
 message!(Spec {
@@ -155,6 +164,8 @@ impl Claim {
             name: name.to_owned(),
             persistent_volume: Some(self.persistent_volume.clone()),
             claim: Some(self.name.clone()),
+            is_provisioned: self.is_provisioned,
+            is_released: self.is_released,
         })
     }
 }
@@ -164,7 +175,7 @@ impl Claim {
 pub fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
     let persistent_volume = String::from_utf8_lossy(name).into_owned();
     let volume = decode_object(value).or_else(|| serde_json::from_slice(value).ok());
-    let Some(PersistentVolume { metadata, spec: Some(spec) }) = volume else {
+    let Some(PersistentVolume { metadata, spec: Some(spec), status }) = volume else {
         return Some(Claim::unreadable(name, "the value is malformed".to_owned()));
     };
     let annotations = metadata.unwrap_or_default().annotations;
@@ -176,12 +187,17 @@ pub fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
         terms.flat_map(|term| term.match_expressions.into_iter().chain(term.match_fields));
     let by_name =
         requirements.filter(|rule| rule.operator == "In" && HOST_NAME_KEYS.contains(&&*rule.key));
+    let mut nodes = Vec::from_iter(by_name.flat_map(|rule| rule.values));
+    if nodes.is_empty() {
+        nodes.extend(annotations.get(SELECTED_NODE).cloned());
+    }
     Some(Claim {
         name: format!("{}/{}", claim.namespace, claim.name),
         persistent_volume,
         is_provisioned: annotations.get(PROVISIONER.0).is_some_and(|name| name == PROVISIONER.1),
+        is_released: status.is_some_and(|status| status.phase == "Released"),
         path: directory.map(|directory| directory.path.into()),
-        nodes: by_name.flat_map(|rule| rule.values).collect(),
+        nodes,
         unreadable: None,
     })
 }
@@ -199,6 +215,7 @@ mod tests {
             name: "shop/data".into(),
             persistent_volume: "pv".into(),
             is_provisioned: false,
+            is_released: false,
             path: Some("/srv/a".into()),
             nodes: vec!["pi2".into()],
             unreadable: None,

@@ -1,4 +1,4 @@
-//! The tags of a volume's copy, and which of a repository's snapshots are this board's copies.
+//! The tags of a volume's copy, and which of a repository's snapshots are copies.
 //!
 //! # Format 2
 //!
@@ -10,35 +10,39 @@
 //! | `bramble-incomplete` | Each snapshot is taken with it, and keeps it after a read error or an interruption |
 //! | `bramble-volumes` | It takes that tag's place if restic has read everything, and no file has changed meanwhile |
 //! | `bramble-in-use` | It takes that place if files have changed during every attempt |
-//! | `bramble-copy-2=NUMBER` | The sequence number. All copies of one run have the same, and each run in a repository has a higher one |
+//! | `bramble-awaits=PATH` | Beside the first tag: the volume awaited its files, so these are not its own |
+//! | `bramble-copy-2=NUMBER` | The sequence number. All copies of one run have the same, which is higher than that of any earlier copy of the board or its volumes |
 //! | `bramble-night=NUMBER` | Counts the runs that were the first of their date |
 //! | `bramble-repaired=NUMBER` | The night of the repository's last repair, for as long as earlier copies lack what that has dropped |
 //! | `bramble-name=PATH` | The directory, relative to the storage directory if it is below that |
 //! | `bramble-pv=NAME`, `bramble-claim=NAMESPACE/NAME` | The PersistentVolume and its claim, if there was one |
 //! | `bramble-bytes=NUMBER` | The space that the files took |
 //! | `bramble-sparse=PATH` | One for each file with large holes |
+//! | `bramble-left-out=PATH` | One for each directory that was left out. The empty path is the volume |
+//!
+//! A value has `%`, commas and white space percent-encoded.
 //!
 //! # Format 1
 //!
 //! Releases up to 0.9.0 saved the whole storage directory in one snapshot, with the node as its
 //! host. Each of its directories counts as a copy. Their order follows from the dates, and their
-//! numbers are zero or negative. 0.9.0 set the first two tags, and `bramble-awaits=NAME` for a volume
-//! that lacked its files. Earlier releases set none.
+//! numbers are zero or negative. 0.9.0 set the first two tags, and `bramble-awaits`.
+//! Earlier releases set none.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_core::backup::format_time;
 use bramble_core::go::format_bytes;
 use bramble_core::host::system_time;
 use bramble_core::time_text::span;
-use jiff::Timestamp;
 use jiff::civil::Date;
-use serde::Deserialize;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
 
 use super::restic::{self, Restic};
-use super::tree::Tree;
 use super::{Volume, VolumeSet, Volumes, parents};
 use crate::terminal::Result;
 
@@ -53,11 +57,9 @@ const PERSISTENT_VOLUME: &str = "bramble-pv=";
 const CLAIM: &str = "bramble-claim=";
 const BYTES: &str = "bramble-bytes=";
 const SPARSE: &str = "bramble-sparse=";
+const LEFT_OUT: &str = "bramble-left-out=";
 const AWAITS: &str = "bramble-awaits=";
 const HOST_PREFIX: &str = "bramble@";
-/// restic splits a tag at commas, and trims its white space.
-const ESCAPES: [(&str, &str); 5] =
-    [("%", "%25"), (",", "%2C"), (" ", "%20"), ("\t", "%09"), ("\n", "%0A")];
 /// The job of release 0.7.0's guide has saved its own units too.
 const GUIDES_UNITS: [&str; 2] =
     ["/etc/systemd/system/volume-backup.service", "/etc/systemd/system/volume-backup.timer"];
@@ -75,25 +77,31 @@ struct Snapshot {
 }
 
 /// One volume in one snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedCopy {
     /// The snapshot's id.
     pub id: String,
+    /// The name of the Node that has saved it.
+    pub board: String,
     pub volume: Volume,
     /// The volume's directory in the snapshot.
     pub path: PathBuf,
     pub quality: Quality,
     pub run: Run,
-    /// These two are labels, because the clock may have been wrong.
-    pub time: Timestamp,
+    /// Since 1970. It and the date are labels, because the clock may have been wrong.
+    pub time: Duration,
+    #[serde(skip)]
     pub date: Date,
     /// `None` in format 1.
     pub bytes: Option<u64>,
+    #[serde(skip)]
     pub sparse_files: Vec<String>,
+    /// The relative paths of the directories that the owner has left out.
+    pub left_out: Vec<String>,
 }
 
 /// The place of one run of the job among the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     pub sequence: i64,
     pub night: i64,
@@ -102,7 +110,8 @@ pub struct Run {
 }
 
 /// From the best.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Quality {
     /// A state that the volume has had.
     Complete,
@@ -112,12 +121,14 @@ pub enum Quality {
     InUse,
     #[default]
     Incomplete,
+    /// It has what an application has written while the volume awaited its files.
+    Awaited,
 }
 
 /// The parsed list of a repository's snapshots.
 #[derive(Default)]
-pub struct Catalog {
-    /// This board's copies, from the newest.
+pub(crate) struct Catalog {
+    /// From the newest. They are all boards' copies in format 2, and this board's in format 1.
     pub copies: Vec<SavedCopy>,
     /// The boards that have any.
     pub boards: BTreeSet<String>,
@@ -130,7 +141,7 @@ impl Catalog {
     pub fn read(restic: &Restic, volumes: &Volumes, claimed: &VolumeSet) -> Result<Catalog> {
         let mut command = restic.command(&["snapshots", "--json", "--no-lock"]);
         let listing = restic::execute(&mut command, &|_| false)?;
-        let has_unreadable = listing.says("load snapshot");
+        let has_warned = !listing.messages.is_empty();
         let snapshots: Option<Vec<Snapshot>> = restic::parse(&listing.into_output("snapshots")?)?;
         let parents = parents(claimed);
         let list = |whole: &SavedCopy| {
@@ -139,8 +150,10 @@ impl Catalog {
             let below = entries.filter(|entry| entry.kind == "dir" && !dirs.contains(&entry.path));
             Some(below.map(|entry| entry.path).collect())
         };
-        let mut catalog = Catalog::of(&snapshots.unwrap_or_default(), volumes, &list);
-        catalog.has_unreadable |= has_unreadable;
+        let snapshots = snapshots.unwrap_or_default();
+        let mut catalog = Catalog::of(&snapshots, volumes, &list);
+        // restic skips a snapshot that it cannot load, and succeeds.
+        catalog.has_unreadable |= has_warned && restic.ids("snapshots")?.len() > snapshots.len();
         Ok(catalog)
     }
 
@@ -151,7 +164,7 @@ impl Catalog {
         list: &dyn Fn(&SavedCopy) -> Option<Vec<PathBuf>>,
     ) -> Catalog {
         let mut catalog = Catalog {
-            copies: snapshots.iter().filter_map(|snapshot| snapshot.as_copy(volumes)).collect(),
+            copies: snapshots.iter().filter_map(Snapshot::as_copy).collect(),
             boards: snapshots.iter().filter_map(Snapshot::board).map(str::to_owned).collect(),
             has_unreadable: false,
         };
@@ -169,8 +182,9 @@ impl Catalog {
                 let is_awaited =
                     snapshot.values(AWAITS).any(|top| Path::new(name).starts_with(top));
                 catalog.copies.push(SavedCopy {
+                    board: volumes.node.clone(),
                     volume: Volume::unclaimed(name),
-                    quality: if is_awaited { Quality::Incomplete } else { whole.quality },
+                    quality: if is_awaited { Quality::Awaited } else { whole.quality },
                     run: Run { sequence: -age, night, repaired_in: None },
                     path,
                     ..whole.clone()
@@ -192,12 +206,7 @@ impl Snapshot {
 
     /// The values of the tags that begin with `key`.
     fn values(&self, key: &str) -> impl Iterator<Item = String> {
-        let unescape = |value: &str| {
-            ESCAPES
-                .iter()
-                .rev()
-                .fold(value.to_owned(), |text, (sign, code)| text.replace(code, sign))
-        };
+        let unescape = |value| percent_decode_str(value).decode_utf8_lossy().into_owned();
         self.tags.iter().flatten().filter_map(move |tag| tag.strip_prefix(key)).map(unescape)
     }
 
@@ -221,7 +230,7 @@ impl Snapshot {
             id: self.id.clone(),
             path: path.clone(),
             quality,
-            time: self.time.parse().ok()?,
+            time: restic::parse_time(&self.time)?,
             date: self.time.get(..10)?.parse().ok()?,
             ..SavedCopy::default()
         };
@@ -230,17 +239,19 @@ impl Snapshot {
         (is_plain && self.id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(copy)
     }
 
-    /// The snapshot, if it has format 2 and is of the board with these `volumes`.
-    fn as_copy(&self, volumes: &Volumes) -> Option<SavedCopy> {
-        if self.hostname != host(volumes) {
-            return None;
-        }
+    /// The snapshot, if it has format 2.
+    fn as_copy(&self) -> Option<SavedCopy> {
+        let common = self.common_fields()?;
+        let is_awaited = self.values(AWAITS).next().is_some();
         let number = |key| self.values(key).next()?.parse::<u32>().ok().map(i64::from);
         Some(SavedCopy {
+            board: self.hostname.strip_prefix(HOST_PREFIX)?.to_owned(),
+            quality: if is_awaited { Quality::Awaited } else { common.quality },
             volume: Volume {
                 name: self.values(NAME).next()?,
                 persistent_volume: self.values(PERSISTENT_VOLUME).next(),
                 claim: self.values(CLAIM).next(),
+                ..Volume::default()
             },
             run: Run {
                 sequence: number(SEQUENCE)?,
@@ -249,7 +260,8 @@ impl Snapshot {
             },
             bytes: self.values(BYTES).find_map(|bytes| bytes.parse().ok()),
             sparse_files: self.values(SPARSE).filter(|path| is_below(path)).collect(),
-            ..self.common_fields()?
+            left_out: self.values(LEFT_OUT).collect(),
+            ..common
         })
     }
 
@@ -275,20 +287,26 @@ impl Snapshot {
 }
 
 impl SavedCopy {
-    /// Whether it has every file of its volume.
-    pub fn is_whole(&self) -> bool {
-        self.quality != Quality::Incomplete
+    /// Whether it is a state that its volume has had, as far as its release has recorded.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.quality <= Quality::Unchecked
     }
 
-    /// Like [`SavedCopy::describe`], and its size if that is known.
-    pub fn describe_for_plan(&self) -> String {
-        let size = self.bytes.map(|bytes| format!(", with {}", format_bytes(bytes)));
-        self.describe() + &size.unwrap_or_default()
+    pub(crate) fn system_time(&self) -> SystemTime {
+        UNIX_EPOCH + self.time
     }
 
-    /// Its number, time, age and any defect, as in `copy 3 of 2027-01-05T03:10:00Z, 9 h old`.
-    pub fn describe(&self) -> String {
-        let time = restic::to_system_time(self.time);
+    /// The value of `--at` that selects it. A time is rounded up to a second.
+    pub(crate) fn selector(&self) -> String {
+        match self.run.sequence {
+            1.. => self.run.sequence.to_string(),
+            _ => format_time(self.system_time() + Duration::from_secs(1)),
+        }
+    }
+
+    /// Its number, time, age, any defect and its size, as in `copy 3 of 2027-01-05T03:10:00Z, 9 h old, with 2 MB`.
+    pub(crate) fn describe(&self) -> String {
+        let time = self.system_time();
         let age = match system_time().duration_since(time) {
             Ok(age) => format!("{} old", span(age)),
             Err(_) => "dated ahead of this clock".to_owned(),
@@ -298,39 +316,61 @@ impl SavedCopy {
             Quality::Unchecked => ", by a release that recorded no read errors",
             Quality::InUse => ", taken while in use",
             Quality::Incomplete => ", incomplete",
+            Quality::Awaited => ", taken while the volume awaited its files",
         };
         let number = self.run.sequence;
         let noun = if number > 0 { format!("copy {number}") } else { "the copy".to_owned() };
-        format!("{noun} of {}, {age}{defect}", format_time(time))
+        let size = self.bytes.map(|bytes| format!(", with {}", format_bytes(bytes)));
+        format!("{noun} of {}, {age}{defect}{}", format_time(time), size.unwrap_or_default())
+    }
+
+    /// The flags of `restic backup` that label it as a new, incomplete snapshot.
+    #[must_use]
+    pub fn labels(&self) -> Vec<String> {
+        let SavedCopy { volume, run, .. } = self;
+        let mut tags = vec![
+            (INCOMPLETE, String::new()),
+            (SEQUENCE, run.sequence.to_string()),
+            (NIGHT, run.night.to_string()),
+            (NAME, volume.name.clone()),
+        ];
+        tags.extend((self.quality == Quality::Awaited).then(|| (AWAITS, volume.name.clone())));
+        tags.extend(self.bytes.map(|bytes| (BYTES, bytes.to_string())));
+        tags.extend(run.repaired_in.map(|night| (REPAIRED, night.to_string())));
+        tags.extend(volume.persistent_volume.clone().map(|name| (PERSISTENT_VOLUME, name)));
+        tags.extend(volume.claim.clone().map(|name| (CLAIM, name)));
+        tags.extend(self.sparse_files.iter().map(|path| (SPARSE, path.clone())));
+        tags.extend(self.left_out.iter().map(|path| (LEFT_OUT, path.clone())));
+        let flags = tags.into_iter().map(|(key, value)| format!("--tag={key}{}", escape(&value)));
+        flags.chain([format!("--host={HOST_PREFIX}{}", self.board)]).collect()
     }
 }
 
+/// restic splits a tag at commas, and trims its white space.
+fn escape(value: &str) -> String {
+    let mut escaped = String::new();
+    for sign in value.chars() {
+        if sign.is_whitespace() || ['%', ',', '\0'].contains(&sign) {
+            escaped.extend(utf8_percent_encode(sign.encode_utf8(&mut [0; 4]), NON_ALPHANUMERIC));
+        } else {
+            escaped.push(sign);
+        }
+    }
+    escaped
+}
+
 /// Whether `path` is relative, and stays within its directory.
-fn is_below(path: &str) -> bool {
+pub(crate) fn is_below(path: &str) -> bool {
     Path::new(path).components().all(|part| matches!(part, Component::Normal(_)))
 }
 
-fn host(volumes: &Volumes) -> String {
-    format!("{HOST_PREFIX}{}", volumes.node)
-}
-
-/// The flags of `restic backup` that label a new copy of `volume`, which has the files of `tree`.
-pub fn labels(volumes: &Volumes, volume: &Volume, run: Run, tree: &Tree) -> Vec<String> {
-    let mut tags = vec![
-        (INCOMPLETE, String::new()),
-        (SEQUENCE, run.sequence.to_string()),
-        (NIGHT, run.night.to_string()),
-        (NAME, volume.name.clone()),
-        (BYTES, tree.bytes.to_string()),
-    ];
-    tags.extend(run.repaired_in.map(|night| (REPAIRED, night.to_string())));
-    tags.extend(volume.persistent_volume.clone().map(|name| (PERSISTENT_VOLUME, name)));
-    tags.extend(volume.claim.clone().map(|name| (CLAIM, name)));
-    tags.extend(tree.sparse_files.iter().map(|path| (SPARSE, path.clone())));
-    let escape =
-        |value| ESCAPES.iter().fold(value, |text: String, (sign, code)| text.replace(sign, code));
-    let flags = tags.into_iter().map(|(key, value)| format!("--tag={key}{}", escape(value)));
-    flags.chain([format!("--host={}", host(volumes))]).collect()
+/// The copies that the board `node` finds in the output of `restic snapshots --json`. For the fuzz
+/// target, a snapshot of format 1 has the one volume `a`.
+#[must_use]
+pub fn parse(listing: &str, node: &str) -> Vec<SavedCopy> {
+    let snapshots: Vec<Snapshot> = restic::parse(listing).unwrap_or_default();
+    let volumes = Volumes { node: node.to_owned(), ..Volumes::default() };
+    Catalog::of(&snapshots, &volumes, &|whole| Some(vec![whole.path.join("a")])).copies
 }
 
 #[cfg(test)]
@@ -353,7 +393,10 @@ mod tests {
     }
 
     fn copies(snapshots: &[Snapshot]) -> Vec<SavedCopy> {
-        Catalog::of(snapshots, &pi(), &|whole| Some(vec![whole.path.join("a, 1%")])).copies
+        let mut all =
+            Catalog::of(snapshots, &pi(), &|whole| Some(vec![whole.path.join("a, 1%")])).copies;
+        all.retain(|copy| copy.board == "pi");
+        all
     }
 
     #[test]
@@ -388,11 +431,19 @@ mod tests {
             name: "a, 1%".into(),
             persistent_volume: Some("pvc-1".into()),
             claim: Some("shop/data".into()),
+            ..Volume::default()
         };
-        let tree = Tree { bytes: 7, sparse_files: vec!["vm/a b".into()], ..Tree::default() };
+        let sparse_files = vec!["vm/a b\u{a0}".to_owned(), "é\r".to_owned()];
         let labelled = |day, sequence| {
-            let flags =
-                labels(&pi(), &volume, Run { sequence, night: 1, repaired_in: Some(1) }, &tree);
+            let copy = SavedCopy {
+                volume: volume.clone(),
+                run: Run { sequence, night: 1, repaired_in: Some(1) },
+                bytes: Some(7),
+                sparse_files: sparse_files.clone(),
+                ..SavedCopy::default()
+            };
+            let flags = copy.labels();
+            assert!(!flags.concat().contains(|sign: char| sign.is_whitespace() || sign == ','));
             let tags = Vec::from_iter(flags.iter().filter_map(|flag| flag.strip_prefix("--tag=")));
             snapshot(day, "bramble@pi", &["/s/a, 1%"], &tags)
         };
@@ -405,6 +456,6 @@ mod tests {
         );
         assert_eq!((&all[0].volume, all[0].bytes), (&volume, Some(7)));
         assert_eq!(all[0].run.repaired_in, Some(1));
-        assert_eq!(all[0].sparse_files, tree.sparse_files);
+        assert_eq!(all[0].sparse_files, sparse_files);
     }
 }

@@ -2,30 +2,40 @@
 //!
 //! restic fills a staging directory, which then takes the volume's name in one rename. The kernel
 //! refuses that rename unless the volume is missing or empty, so no file is ever replaced, and a
-//! half-filled directory never has a volume's name.
+//! half-filled directory never has a volume's name. A volume that is a disk of its own gets its
+//! entries one by one, and the [`Awaited`] record tells of an interruption.
+//!
+//! restic's exit code decides whether a restore is complete. After a failure, only its messages tell
+//! which files are intact. If they are not understood, nothing is restored.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
 
 use bramble_core::error::Fault;
 use bramble_core::escape::{shell_argument, shell_word};
 use bramble_core::go::format_bytes;
 use bramble_core::host::free_bytes;
 use bramble_core::pending_file::{parent, sync_dir};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Deserialize;
 
+use super::awaited::Awaited;
 use super::copies::{Quality, SavedCopy};
-use super::restic::{self, Finished, Restic};
-use super::{RESTORE, STAGING, Volume, Volumes};
+use super::restic::{self, Entry, Finished, Restic};
+use super::{
+    BESIDE, NO_FILES, RESTORE, STAGING, Volume, Volumes, eviction_threshold, shares_file_system,
+};
 use crate::board::machine::folder;
+use crate::board::machine::mounts::Mounts;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Result, failure};
 
-/// The bytes that stay free on the disk of the store or the system, for them and for k3s's start.
+/// The bytes that stay free on the disk of the store or the system, beyond the kubelet's threshold.
 const RESERVED_BYTES: u64 = 64 << 20;
 /// The first version of restic that restores holes.
 const HAS_SPARSE: (u32, u32) = (0, 15);
@@ -42,6 +52,15 @@ pub struct Filler<'a> {
     pub volumes: &'a Volumes,
 }
 
+/// A volume with the copy that it is to get.
+#[derive(Clone)]
+pub struct Refill {
+    pub volume: Volume,
+    pub copy: SavedCopy,
+    /// The last other copy that is complete, which an error offers.
+    fallback: Option<SavedCopy>,
+}
+
 /// An entry of `restic find --json`.
 #[derive(Deserialize)]
 struct Found {
@@ -52,104 +71,184 @@ struct Found {
 struct Attempt<'a> {
     restic: &'a Restic,
     copy: &'a SavedCopy,
+    /// The path in the snapshot that is wanted.
+    source: &'a Path,
     staging: &'a Path,
     /// The bytes to leave free there.
     reserve: u64,
 }
 
+impl Refill {
+    /// `fitting` are the copies of `volume`.
+    pub fn new(volume: &Volume, copy: &SavedCopy, fitting: &[&SavedCopy]) -> Refill {
+        let earlier = fitting.iter().skip_while(|other| other.id != copy.id).skip(1);
+        let mut others = earlier.chain(fitting).filter(|other| other.id != copy.id);
+        let fallback = others.find(|other| other.is_complete()).map(|other| (*other).clone());
+        Refill { volume: volume.clone(), copy: copy.clone(), fallback }
+    }
+
+    /// Adds the command for the last complete copy to an `error`, if there is such a copy.
+    fn offer_fallback(&self, error: CommandError) -> CommandError {
+        let Some(copy) = &self.fallback else { return error };
+        error.remedy(format!(
+            "For {}, which is complete, run `{RESTORE} {} --at {}`",
+            copy.describe(),
+            shell_argument(&self.volume.to_string()),
+            copy.selector()
+        ))
+    }
+
+    /// The error if the copy, which is in `target`, may be no state that the volume has had.
+    fn defect(&self, target: &Path) -> Option<CommandError> {
+        let why = match self.copy.quality {
+            // Before 0.9.0, a directory that could not be read was saved as an empty one.
+            Quality::Unchecked if is_empty(target) && self.fallback.is_some() => {
+                "is empty, perhaps after a read error"
+            }
+            Quality::Complete | Quality::Unchecked => return None,
+            Quality::InUse => "was taken while its files were changing",
+            Quality::Incomplete => "is incomplete",
+            Quality::Awaited => "was taken while it awaited its files",
+        };
+        let cause = format!("{} is back in {}, but that copy {why}", self.volume, target.display());
+        Some(self.offer_fallback(failure(cause)).remedy("Check its application"))
+    }
+}
+
 impl Filler<'_> {
-    /// Fills `volume` from the first of `copies` that restic can read. An error leaves the volume as
-    /// it was. The errors in the result say how its files fall short of its last state.
-    pub fn fill(&self, volume: &Volume, copies: &[&SavedCopy]) -> Result<Vec<CommandError>> {
+    /// Fills a missing or empty volume. An error leaves it as it was, and awaiting its files. The
+    /// errors in the result say how its files fall short of a state that it has had.
+    pub fn fill(&self, refill: &Refill) -> Result<Vec<CommandError>> {
+        let name = &refill.volume.name;
+        self.volumes.check_is_mounted(name)?;
+        Awaited::begin_volume(name)?;
+        let shortfalls = self.restore(refill, Path::new(""), &self.volumes.path(name))?;
+        Awaited::end_volume(name)?;
+        Ok(shortfalls)
+    }
+
+    /// A free name for the copy beside its volume.
+    pub fn place_beside(&self, refill: &Refill) -> PathBuf {
+        let dir = self.volumes.path(&refill.volume.name);
+        let first = format!("{}{BESIDE}{}", dir.display(), refill.copy.run.sequence);
+        let mut place = PathBuf::from(&first);
+        let mut count = 1;
+        while place.symlink_metadata().is_ok() {
+            count += 1;
+            place = format!("{first}.{count}").into();
+        }
+        place
+    }
+
+    /// Restores the relative path `part` of the copy, to the same path below `target`.
+    pub fn restore(
+        &self,
+        refill: &Refill,
+        part: &Path,
+        target: &Path,
+    ) -> Result<Vec<CommandError>> {
+        let Refill { volume, copy, .. } = refill;
         self.volumes.check_is_mounted(&volume.name)?;
-        let target = self.volumes.path(&volume.name);
-        let dir = parent(&target);
-        self.create(dir)?;
-        let _lock = folder::lock(dir)?;
-        let root = dir.join(STAGING);
+        let source = &PathBuf::from_iter(copy.path.join(part).components());
+        let is_listed = |entries: Vec<Entry>| entries.iter().any(|entry| entry.path == *source);
+        if *source != copy.path
+            && !is_listed(self.restic.list(&copy.id, &[parent(source).to_owned()])?)
+        {
+            return Err(failure(format!("its {} has no {}", copy.describe(), part.display()))
+                .hint("give a path within the volume, or an earlier copy with --at"));
+        }
+        self.create_parent(volume, parent(target))?;
+        let _lock = folder::lock(parent(target))?;
+        let is_disk = Mounts::current()?.holding(target).is_some_and(|mount| mount.point == target);
+        let is_in_place = is_disk || target.is_dir() && !is_empty(target);
+        let root = if is_in_place { target } else { parent(target) }.join(STAGING);
         // Only an interrupted run has left one, and its restic may still write there.
         _ = fs::remove_dir_all(&root);
-        let result = self.fill_through(&root, &target, volume, copies);
-        _ = fs::remove_dir_all(&root);
-        result
-    }
-
-    /// The line that restores `copy` beside the files of `volume`.
-    pub fn line_for_beside(&self, volume: &Volume, copy: &SavedCopy) -> String {
-        let source = shell_argument(&restic::pattern(&copy.path));
-        let target = shell_word(&self.volumes.dir.join(&volume.name).with_added_extension("saved"));
-        let arguments = format!("restore {:.8} --include {source} --target {target}", copy.id);
-        self.restic.repository.line(&arguments)
-    }
-
-    /// Creates `dir`. The storage directory is private, as k3s's provisioner leaves it.
-    fn create(&self, dir: &Path) -> Result<()> {
-        let storage = &self.volumes.dir;
-        let is_new_storage = dir.starts_with(storage) && !storage.exists();
-        fs::create_dir_all(dir).map_err(|error| Fault::io("create", dir, &error))?;
-        if is_new_storage { folder::create_dir(storage, 0o700) } else { Ok(()) }
-    }
-
-    fn fill_through(
-        &self,
-        root: &Path,
-        target: &Path,
-        volume: &Volume,
-        copies: &[&SavedCopy],
-    ) -> Result<Vec<CommandError>> {
-        folder::create_dir(root, 0o700)?;
-        let device = |path: &Path| folder::existing_part(path).metadata().map(|dir| dir.dev()).ok();
+        folder::create_dir(&root, 0o700)?;
         let mut shared = self.volumes.excluded.iter().map(PathBuf::as_path).chain([Path::new("/")]);
-        let reserve =
-            if shared.any(|other| device(other) == device(root)) { RESERVED_BYTES } else { 0 };
-        let mut shortfalls = Vec::new();
-        for (index, copy) in copies.iter().enumerate() {
-            let staging = &root.join(format!("{}-{index}", std::process::id()));
-            let attempt = Attempt { restic: self.restic, copy, staging, reserve };
-            let Some(missing) = attempt.restore(volume)? else {
-                shortfalls.push(failure(format!(
-                    "{volume} lacks its {}, which is damaged",
-                    copy.describe()
-                )));
-                _ = fs::remove_dir_all(staging);
-                continue;
-            };
-            let staged = attempt.staged(&copy.path);
-            // Before 0.9.0, a directory that could not be read was saved as an empty one.
-            if is_empty(&staged) && copy.quality == Quality::Unchecked && index + 1 < copies.len() {
-                continue;
-            }
-            let place = || -> io::Result<()> {
-                rustix::fs::syncfs(File::open(&staged)?)?;
-                // A running Pod would lose its directory for nothing.
-                if is_empty(&staged) && is_empty(target) {
-                    Ok(())
-                } else {
-                    fs::rename(&staged, target)
-                }
-            };
-            place().map_err(|error| Fault::io("move the files to", target, &error))?;
-            sync_dir(parent(target))?;
-            if index > 0 {
-                println_escaped!("{volume} has the files of an earlier one: {}.", copy.describe());
-            }
-            shortfalls.extend(lacking_files(volume, target, &missing));
-            shortfalls.extend(defect(volume, target, &copies[index..]));
-            return Ok(shortfalls);
-        }
-        Err(failure("every copy of it is damaged"))
+        let threshold = eviction_threshold(&root);
+        let is_shared = threshold > 0 || shared.any(|other| shares_file_system(other, &root));
+        let attempt = Attempt {
+            restic: self.restic,
+            copy,
+            source,
+            staging: &root.join(std::process::id().to_string()),
+            reserve: if is_shared { threshold + RESERVED_BYTES } else { 0 },
+        };
+        let result = attempt.restore(volume).and_then(|missing| {
+            let damage =
+                || refill.offer_fallback(failure(format!("its {} is damaged", copy.describe())));
+            let missing = missing.ok_or_else(damage)?;
+            place(&attempt.staged(&copy.path), target, is_in_place)
+                .map_err(|error| Fault::io("move the files to", target, &error))?;
+            sync_dir(if is_in_place { target } else { parent(target) })?;
+            Ok(missing)
+        });
+        _ = fs::remove_dir_all(&root);
+        let lack =
+            lacking_files(volume, target, &result?).map(|error| refill.offer_fallback(error));
+        Ok(lack.into_iter().chain(refill.defect(target)).collect())
     }
+
+    fn create_parent(&self, volume: &Volume, dir: &Path) -> Result<()> {
+        for private in private_parents(self.volumes, volume) {
+            fs::create_dir_all(parent(&private))
+                .map_err(|error| Fault::io("create", &private, &error))?;
+            folder::create_dir(private, 0o700)?;
+        }
+        Ok(fs::create_dir_all(dir).map_err(|error| Fault::io("create", dir, &error))?)
+    }
+}
+
+/// The directories above `volume` that need the mode 700, by which k3s's provisioner protects a
+/// volume with the mode 777. One that holds the store or its backups must stay open to the service.
+fn private_parents(volumes: &Volumes, volume: &Volume) -> Vec<PathBuf> {
+    let path = volumes.path(&volume.name);
+    let storage = Path::new(&volume.name).is_relative().then_some(&*volumes.dir);
+    let own = Some(parent(&path)).filter(|dir| Some(*dir) != storage);
+    let dirs = storage.into_iter().chain(if volume.is_provisioned { own } else { None });
+    let is_shared = |dir: &Path| volumes.excluded.iter().any(|other| other.starts_with(dir));
+    dirs.filter(|dir| !is_shared(dir)).map(Path::to_owned).collect()
+}
+
+/// Moves the `staged` directory to `target`, or else its entries. Neither replaces a file.
+fn place(staged: &Path, target: &Path, is_in_place: bool) -> io::Result<()> {
+    rustix::fs::syncfs(File::open(staged)?)?;
+    if !is_in_place {
+        // A running Pod would lose its directory for nothing.
+        return if is_empty(staged) && is_empty(target) {
+            Ok(())
+        } else {
+            fs::rename(staged, target)
+        };
+    }
+    let saved = staged.metadata()?;
+    for entry in fs::read_dir(staged)? {
+        let name = entry?.file_name();
+        if NO_FILES.iter().all(|special| name != *special) || !target.join(&name).exists() {
+            renameat_with(
+                CWD,
+                staged.join(&name),
+                CWD,
+                target.join(&name),
+                RenameFlags::NOREPLACE,
+            )?;
+        }
+    }
+    chown(target, Some(saved.uid()), Some(saved.gid()))?;
+    fs::set_permissions(target, saved.permissions())
 }
 
 impl Attempt<'_> {
     /// Returns the relative paths of the damaged files, or `None` if nothing of the copy is intact.
     fn restore(&self, volume: &Volume) -> Result<Option<BTreeSet<PathBuf>>> {
         let copy = self.copy;
-        if copy.bytes.is_some_and(|bytes| bytes > self.spare_bytes()) {
+        if self.bytes().is_some_and(|bytes| bytes > self.spare_bytes()) {
             return Err(self.lack_of_space());
         }
         let dumped = if self.restic.version < HAS_SPARSE { &copy.sparse_files[..] } else { &[] };
-        let dumped = Vec::from_iter(dumped.iter().map(|path| copy.path.join(path)));
+        let dumped = dumped.iter().map(|path| copy.path.join(path));
+        let dumped = Vec::from_iter(dumped.filter(|path| path.starts_with(self.source)));
         let mut damaged = BTreeSet::new();
         let mut finished = self.restore_without(volume, dumped.iter())?;
         // restic gives the whole snapshot up for one blob that a repair has dropped.
@@ -187,20 +286,22 @@ impl Attempt<'_> {
         volume: &Volume,
         skipped: impl Iterator<Item = &'p PathBuf>,
     ) -> Result<Finished> {
-        let SavedCopy { id, path, bytes, .. } = self.copy;
-        // Without a lock, a repository on a read-only disk works too.
-        let mut command = self.restic.command(&["restore", "--no-lock", id]);
+        let mut command = self.restic.command(&["restore", &self.copy.id]);
+        // The lock keeps a prune away. A repository that cannot be locked must still be readable.
+        let can_lock = !self.restic.repository.is_read_only()
+            && self.restic.run_locking(&["cat", "config"])?.code == Some(0);
+        command.args((!can_lock).then_some("--no-lock"));
         command
             .arg("--target")
             .arg(self.staging)
-            .arg(format!("--include={}", restic::pattern(path)));
+            .arg(format!("--include={}", restic::pattern(self.source)));
         command.args(skipped.map(|path| format!("--include=!{}", restic::pattern(path))));
         command.args((self.restic.version >= HAS_SPARSE).then_some("--sparse"));
         println_detail!("Restoring {volume}.");
         let finished = with_progress(|progress| {
             restic::execute(&mut command, &|pid| {
-                if let Some(total) = bytes {
-                    progress("Restoring", written_bytes(pid), *total);
+                if let Some(total) = self.bytes() {
+                    progress("Restoring", written_bytes(pid), total);
                 }
                 self.spare_bytes() == 0
             })
@@ -224,12 +325,17 @@ impl Attempt<'_> {
         Ok(found
             .into_iter()
             .map(|found| found.path)
-            .filter(|path| path.starts_with(&self.copy.path))
+            .filter(|path| path.starts_with(self.source))
             .collect())
     }
 
     /// Restores the file at `path` with its holes. Returns whether restic could read all of it.
     fn dump(&self, path: &Path) -> Result<bool> {
+        let Ok(entries) = self.restic.list(&self.copy.id, &[path.to_owned()]) else {
+            return Ok(false);
+        };
+        // restic has trimmed some tags of release 0.10.0. Such a file was restored with the others.
+        let Some(entry) = entries.iter().find(|entry| entry.path == path) else { return Ok(true) };
         let staged = self.staged(path);
         let failed = |error| CommandError::from(Fault::io("write", &staged, &error));
         fs::create_dir_all(parent(&staged)).map_err(failed)?;
@@ -239,22 +345,18 @@ impl Attempt<'_> {
         let mut command = self.restic.command(&["dump", "--no-lock", &self.copy.id]);
         command.arg(path).stdout(writer.stdin.take().expect("it is piped"));
         let finished = restic::execute(&mut command, &|_| self.spare_bytes() == 0);
-        // It holds the pipe open.
+        // The command owns the pipe's write end, and cp exits only once that is closed.
         drop(command);
         let is_written = writer.wait().map_err(failed)?.success();
         let finished = finished?;
         if finished.was_stopped || !is_written {
             return Err(self.lack_of_space());
         }
-        let entries = self.restic.list(&self.copy.id, &[path.to_owned()]).unwrap_or_default();
-        let Some(entry) = entries.iter().find(|entry| entry.path == path) else { return Ok(false) };
         let describe = || -> io::Result<()> {
             let file = File::open(&staged)?;
             fchown(&file, Some(entry.uid), Some(entry.gid))?;
             file.set_permissions(Permissions::from_mode(entry.mode & 0o777))?;
-            file.set_modified(restic::to_system_time(
-                entry.mtime.parse().map_err(io::Error::other)?,
-            ))
+            file.set_modified(UNIX_EPOCH + restic::parse_time(&entry.mtime).unwrap_or_default())
         };
         describe().map_err(failed)?;
         Ok(finished.code == Some(0))
@@ -288,14 +390,23 @@ impl Attempt<'_> {
         self.staging.join(path.trim_prefix("/"))
     }
 
+    /// The space that the wanted files take, if that is known.
+    fn bytes(&self) -> Option<u64> {
+        if self.source == self.copy.path { self.copy.bytes } else { None }
+    }
+
     fn spare_bytes(&self) -> u64 {
         free_bytes(parent(self.staging)).unwrap_or(u64::MAX).saturating_sub(self.reserve)
     }
 
     fn lack_of_space(&self) -> CommandError {
-        let size = self.copy.bytes.map(|bytes| format!(", which take {},", format_bytes(bytes)));
+        let size = self.bytes().map(|bytes| format!(", which take {},", format_bytes(bytes)));
         let dir = parent(parent(self.staging)).display();
-        failure(format!("its files{} do not fit into {dir}", size.unwrap_or_default()))
+        let reserve = match self.reserve {
+            0 => String::new(),
+            bytes => format!(", where the store and the kubelet need {} free", format_bytes(bytes)),
+        };
+        failure(format!("its files{} do not fit into {dir}{reserve}", size.unwrap_or_default()))
             .hint("free some space, or mount a larger disk there")
     }
 }
@@ -316,35 +427,11 @@ fn lacking_files(
         names.push(format!("{} more", missing.len() - names.len()));
     }
     let cause = format!(
-        "{volume} is back in {}, but restic could not restore {}",
+        "{volume} is back in {}, but restic could not restore {}. The intact part of such a file has the extension .{DAMAGED}",
         target.display(),
         names.join(", ")
     );
-    let remedy = format!("The intact part of such a file has the extension .{DAMAGED}");
-    (!names.is_empty()).then(|| failure(cause).remedy(remedy))
-}
-
-/// The error if the first of `copies`, which is restored, may be no state that `volume` has had.
-fn defect(volume: &Volume, target: &Path, copies: &[&SavedCopy]) -> Option<CommandError> {
-    let cause = match copies[0].quality {
-        Quality::Complete | Quality::Unchecked => return None,
-        Quality::InUse => {
-            format!("{volume} is back, but its files were changing while they were saved")
-        }
-        Quality::Incomplete => format!("{volume} is back, but its only copies are incomplete"),
-    };
-    let complete =
-        copies.iter().find(|copy| copy.quality == Quality::Complete && copy.run.sequence > 0);
-    Some(failure(cause).remedy(match complete {
-        Some(copy) => format!(
-            "Check its application. For {}, which is consistent, stop that, move {} away, and run `{RESTORE} {} --at {}`",
-            copy.describe(),
-            target.display(),
-            shell_argument(&volume.to_string()),
-            copy.run.sequence
-        ),
-        None => "Check its application".to_owned(),
-    }))
+    (!names.is_empty()).then(|| failure(cause))
 }
 
 fn is_empty(dir: &Path) -> bool {
@@ -360,9 +447,7 @@ fn written_bytes(pid: u32) -> u64 {
 /// The line that lets a Pod start on an empty `volume`. A kubelet needs its directory.
 pub fn line_for_empty(volumes: &Volumes, volume: &Volume) -> String {
     let path = shell_word(&volumes.dir.join(&volume.name));
-    let storage = shell_word(&volumes.dir);
-    let is_first = !Path::new(&volume.name).is_absolute() && !volumes.dir.exists();
-    let first =
-        if is_first { format!("sudo mkdir -p -m 700 {storage} && ") } else { String::new() };
+    let close = |dir: PathBuf| format!("sudo install -d -m 700 {} && ", shell_word(&dir));
+    let first = String::from_iter(private_parents(volumes, volume).into_iter().map(close));
     format!("{first}sudo mkdir -p -m 777 {path}")
 }

@@ -4,13 +4,15 @@
 //! claims.rs      reads the store's PersistentVolumes
 //! tree.rs        measures a volume's files, and tells whether they have changed
 //! repository.rs  finds the repository, and the user who may write there
+//! settings.rs    reads `restic.env`
 //! restic.rs      runs restic
-//! copies.rs      the tags of a copy, and which copies are this board's
-//! selection.rs   which copy a restore takes, without I/O
+//! copies.rs      the tags of a copy, and the list of a repository's copies
+//! selection.rs   which copies belong to a volume, without I/O
 //! retention.rs   which copies expire, without I/O
 //! fill.rs        restores one volume
-//! awaited.rs     the record that a new card's volumes await their files
-//! coverage.rs    compares the volumes with what is saved
+//! awaited.rs     the record that volumes await their files
+//! saved.rs       the record of what the repository has
+//! coverage.rs    compares the volumes with that record
 //! timer.rs       whether the nightly job is on, and works
 //! ```
 //!
@@ -26,13 +28,18 @@ pub mod fill;
 pub mod repository;
 pub mod restic;
 pub mod retention;
+pub mod saved;
 pub mod selection;
+pub mod settings;
 pub mod timer;
 pub mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::{fmt, fs, io};
+
+use serde::{Deserialize, Serialize};
 
 use super::k3s::installation::host_name;
 use super::k3s::{Installation, K3sRecord, Settings, carried_files, storage};
@@ -51,17 +58,30 @@ pub const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 pub const RESTORE: &str = "sudo bramble restore --volumes";
 /// The directory, beside a volume, in which that is filled before it gets its name.
 pub const STAGING: &str = ".bramble-partial";
+/// This is in the name of a copy that is restored beside its volume, which the job does not save.
+pub const BESIDE: &str = ".bramble-copy-";
+/// The entries that a directory has without having files.
+const NO_FILES: [&str; 2] = [STAGING, "lost+found"];
+/// The kubelet's own directory, and that of its images.
+const KUBELET_DIRS: [&str; 2] = ["/var/lib/kubelet", "/var/lib/rancher/k3s/agent"];
+/// k3s's kubelet evicts Pods once less than this part of such a disk is free.
+const EVICTION_PERCENT: u64 = 5;
 /// The suffix that k3s gives the Node's name under `with-node-id`.
 const NODE_ID: &str = "/etc/rancher/node/id";
 
 /// One directory that is saved as a whole.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// Its path below the storage directory, or else its absolute path.
     pub name: String,
     pub persistent_volume: Option<String>,
     /// `NAMESPACE/NAME`.
     pub claim: Option<String>,
+    /// These two are as in [`Claim`]. A copy does not record them.
+    #[serde(skip)]
+    pub is_provisioned: bool,
+    #[serde(skip)]
+    pub is_released: bool,
 }
 
 impl Volume {
@@ -186,9 +206,9 @@ impl Volumes {
     pub fn is_volume(&self, name: &str) -> bool {
         let path = Path::new(name);
         let is_plain = |part| matches!(part, Component::Normal(_) | Component::RootDir);
-        let is_special = |last| [STAGING, "lost+found"].iter().any(|special| last == *special);
+        let is_special = |last: &str| NO_FILES.contains(&last) || last.contains(BESIDE);
         path.components().all(is_plain)
-            && path.file_name().is_some_and(|last| !is_special(last))
+            && path.file_name().is_some_and(|last| !is_special(&last.to_string_lossy()))
             && !self.excluded.contains(&self.dir.join(path))
     }
 
@@ -196,7 +216,9 @@ impl Volumes {
     pub fn has_files(&self, name: &str) -> bool {
         let path = self.dir.join(name);
         match fs::read_dir(&path) {
-            Ok(mut entries) => entries.next().is_some(),
+            Ok(mut entries) => entries.any(|entry| {
+                !entry.is_ok_and(|entry| NO_FILES.iter().any(|name| entry.file_name() == *name))
+            }),
             Err(error) => error.kind() != io::ErrorKind::NotFound || path.is_symlink(),
         }
     }
@@ -217,6 +239,28 @@ impl Volumes {
         Err(failure(format!("the volumes are below {}, which is missing", place.display()))
             .hint("mount its disk"))
     }
+}
+
+/// Whether `path` is one of the two files that lead to the repository.
+pub fn is_repository_file(path: &Path) -> bool {
+    [PASSWORD, SETTINGS].iter().any(|known| path == Path::new(known))
+}
+
+/// Whether two paths, which need not exist, are on one file system.
+fn shares_file_system(one: &Path, other: &Path) -> bool {
+    let device = |path: &Path| folder::existing_part(path).metadata().map(|dir| dir.dev()).ok();
+    device(one) == device(other)
+}
+
+/// The free bytes below which the kubelet evicts Pods, or 0 if it does not use the disk of `dir`.
+pub fn eviction_threshold(dir: &Path) -> u64 {
+    let is_kubelets = KUBELET_DIRS.iter().any(|other| shares_file_system(dir, Path::new(other)));
+    if is_kubelets { disk_bytes(dir) / 100 * EVICTION_PERCENT } else { 0 }
+}
+
+/// The size of the file system of `dir`, or 0 if that is unknown.
+pub fn disk_bytes(dir: &Path) -> u64 {
+    rustix::fs::statvfs(folder::existing_part(dir)).map_or(0, |disk| disk.f_blocks * disk.f_frsize)
 }
 
 /// The storage directory, as the empty path, and the directories in it that only lead to `claimed`

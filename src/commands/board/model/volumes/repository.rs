@@ -1,20 +1,26 @@
 //! Finds the volumes' repository, and the user who may write there.
+//!
+//! The first of these applies: the caller's `RESTIC_REPOSITORY`, that in `restic.env`, the default
+//! one at the destination of the store's backups, and the last default one that the job has used.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bramble_core::backup::{Destination, check_responds, is_missing};
-use bramble_core::escape::{shell_word, single_quoted};
+use bramble_core::config::BucketSettings;
 use bramble_core::host::{Mount, Owner};
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
-use super::{PASSWORD, SETTINGS};
+use super::{PASSWORD, SETTINGS, settings};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
+use crate::board::machine::paths::{VOLUMES_REPOSITORY, VOLUMES_STATE};
+use crate::board::model::backups::installed_destination;
 use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -24,10 +30,12 @@ pub const VARIABLE: &str = "RESTIC_REPOSITORY";
 pub const DIR_NAME: &str = "volumes";
 
 /// A repository, which may not exist yet.
-#[derive(Clone)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repository {
     /// The owner's variables, and the repository. They may hold secrets.
     pub variables: BTreeMap<String, String>,
+    /// The flags that restic needs to reach it.
+    pub flags: Vec<String>,
     /// Whether it is beside the store's backups, because the owner has named no other.
     pub is_default: bool,
 }
@@ -35,57 +43,122 @@ pub struct Repository {
 impl Repository {
     /// The repository for the service's present backups. Fails if its disk or share is missing.
     pub fn of(service: &Service) -> Result<Repository> {
-        let backups = backup_dir(service);
-        let repository = Repository::beside(backups.as_deref())?;
+        let backups = chosen_destination(service);
+        let repository = Repository::beside(backups.as_ref())?;
         match backups {
-            Some(dir) if repository.is_default && is_missing(&dir) => Err(unmounted(&dir)),
+            Some(Destination::Directory(dir)) if repository.is_default && is_missing(&dir) => {
+                Err(unmounted(&dir))
+            }
             _ => Ok(repository),
         }
     }
 
     /// The same for the status, which must not wait for a share. There, its directory may be wrong.
     pub fn unverified(service: &Service) -> Result<Repository> {
-        Repository::locate(backup_dir(service).as_deref(), &|_| false)
+        Repository::locate(chosen_destination(service).as_ref(), &|_| Ok(false))
     }
 
-    /// The repository that the owner's settings name, or else the default one for the store's
-    /// `backups`. Fails if its disk is not mounted, or its share does not respond.
-    pub fn beside(backups: Option<&Path>) -> Result<Repository> {
-        let named = Repository::locate(None, &|_| false);
-        // This also triggers an automount.
-        named.as_ref().map_or(backups, Repository::dir).map_or(Ok(()), check_responds)?;
-        Repository::locate(backups, &|dir| dir.join("config").exists())
+    /// The repository for the store's `backups`. Fails if its disk is not mounted, or its share does
+    /// not respond.
+    pub fn beside(backups: Option<&Destination>) -> Result<Repository> {
+        Repository::locate(backups, &|dir| {
+            check_responds(dir)?;
+            Ok(dir.join("config").exists())
+        })
     }
 
-    /// `has_repository` tells whether a directory on a share has one.
+    /// `has_repository` tells whether a directory has one. Looking also triggers an automount.
     fn locate(
-        backups: Option<&Path>,
-        has_repository: &dyn Fn(&Path) -> bool,
+        backups: Option<&Destination>,
+        has_repository: &dyn Fn(&Path) -> Result<bool>,
     ) -> Result<Repository> {
-        let mut variables = parse_settings(&folder::read_if_exists(SETTINGS)?.unwrap_or_default())?;
-        let mounts = Mounts::current()?;
-        let inherited = std::env::var(VARIABLE).ok();
-        let named = variables.remove(VARIABLE).or(inherited).filter(|named| !named.is_empty());
-        let is_default = named.is_none();
-        let location = match named {
-            Some(named) => named,
-            None => default_dir(backups.ok_or_else(no_disk)?, &mounts, has_repository)?
-                .display()
-                .to_string(),
-        };
-        variables.insert(VARIABLE.into(), location);
-        let repository = Repository { variables, is_default };
-        match repository.dir() {
-            Some(dir) if dir.is_relative() => {
-                Err(failure(format!("{VARIABLE} in {SETTINGS} must be an absolute path, or a URL")))
-            }
-            Some(dir) if mounts.lacks_disk_for(dir) => Err(failure(format!(
-                "no disk is mounted for {}, which {SETTINGS} names",
-                dir.display()
-            ))
-            .hint("mount it")),
-            _ => Ok(repository),
+        let password = folder::read(PASSWORD).ok();
+        let text = folder::read_if_exists(SETTINGS)?.unwrap_or_default();
+        let mut variables =
+            settings::parse(&text, password.as_deref().map(str::trim)).map_err(failure)?;
+        // The caller reads an earlier repository, which may need other keys.
+        if let Some(location) = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty()) {
+            variables.retain(|name, _| std::env::var_os(name).is_none());
+            variables.insert(VARIABLE.into(), location);
         }
+        if variables.get(VARIABLE).is_some_and(|location| !location.is_empty()) {
+            return Repository { variables, ..Repository::default() }.checked(has_repository);
+        }
+        let default = match backups {
+            Some(Destination::Directory(dir)) => Repository::on_disk(dir, has_repository)?,
+            Some(Destination::Bucket(bucket)) => {
+                Repository::in_bucket(bucket.settings(), bucket.variables()?)
+            }
+            None => Repository::last_default().ok_or_else(no_disk)?.checked(has_repository)?,
+        };
+        variables.extend(default.variables);
+        Ok(Repository { variables, ..default })
+    }
+
+    fn default_at(location: String) -> Repository {
+        let variables = [(VARIABLE.to_owned(), location)].into();
+        Repository { variables, flags: Vec::new(), is_default: true }
+    }
+
+    /// `keys` are the variables with which the store reaches the bucket.
+    fn in_bucket(settings: &BucketSettings, keys: Vec<(&str, String)>) -> Repository {
+        let BucketSettings { name, prefix, endpoint, region, is_path_style, ca_file, .. } =
+            settings;
+        let endpoint = endpoint.trim_end_matches('/');
+        let mut repository =
+            Repository::default_at(format!("s3:{endpoint}/{name}/{prefix}{DIR_NAME}"));
+        let keys = keys.into_iter().filter(|(name, _)| name.starts_with("AWS_"));
+        repository.variables.extend(keys.map(|(name, value)| (name.to_owned(), value)));
+        repository.variables.insert("AWS_DEFAULT_REGION".into(), region.clone());
+        let lookup = if *is_path_style { "path" } else { "dns" };
+        repository.flags.push(format!("--option=s3.bucket-lookup={lookup}"));
+        repository.flags.extend(ca_file.iter().map(|file| format!("--cacert={}", file.display())));
+        repository
+    }
+
+    /// On a share, only the directory of the `backups` is known to be writable. A repository that
+    /// exists beside it stays in use.
+    fn on_disk(
+        backups: &Path,
+        has_repository: &dyn Fn(&Path) -> Result<bool>,
+    ) -> Result<Repository> {
+        has_repository(backups)?;
+        let mounts = Mounts::current()?;
+        let disk = mounts.disk_holding(backups).ok_or_else(|| unmounted(backups))?;
+        let beside = disk.point.join(DIR_NAME);
+        let is_share = mounts.holding(backups).is_some_and(Mount::is_remote);
+        let dir =
+            if is_share && !has_repository(&beside)? { backups.join(DIR_NAME) } else { beside };
+        Ok(Repository::default_at(dir.display().to_string()))
+    }
+
+    /// Fails if its directory would be in an arbitrary place, or on the card instead of a disk.
+    fn checked(self, has_repository: &dyn Fn(&Path) -> Result<bool>) -> Result<Repository> {
+        let Some(dir) = self.dir() else { return Ok(self) };
+        if dir.is_relative() {
+            return Err(failure(format!("{VARIABLE} must be an absolute path, or a URL")));
+        }
+        has_repository(dir)?;
+        let mounts = Mounts::current()?;
+        if mounts.lacks_disk_for(dir) || self.is_default && mounts.disk_holding(dir).is_none() {
+            let cause = format!("no disk is mounted for the repository {}", dir.display());
+            return Err(failure(cause).hint("mount it"));
+        }
+        Ok(self)
+    }
+
+    fn last_default() -> Option<Repository> {
+        serde_json::from_str(&folder::read(VOLUMES_REPOSITORY).ok()?).ok()
+    }
+
+    /// Keeps a default repository in use, should the store's backups be turned off or return to the card.
+    pub fn remember(&self) -> Result<()> {
+        if !self.is_default || Repository::last_default().as_ref() == Some(self) {
+            return Ok(());
+        }
+        folder::create_dir(VOLUMES_STATE, 0o755)?;
+        let _lock = folder::lock_records();
+        folder::write_private(VOLUMES_REPOSITORY, &bramble_core::json::to_string(self))
     }
 
     /// The repository's directory, unless it is elsewhere.
@@ -95,9 +168,13 @@ impl Repository {
         location.strip_prefix("local:").or((!is_url).then_some(location)).map(Path::new)
     }
 
-    /// Its place, for a message. A URL may have a password.
+    /// Its place, for a message. The owner's URL may have a password.
     pub fn label(&self) -> String {
-        self.dir().map_or(format!("the repository in {SETTINGS}"), |dir| dir.display().to_string())
+        match self.dir() {
+            Some(dir) => dir.display().to_string(),
+            None if self.is_default => self.variables[VARIABLE].clone(),
+            None => format!("the repository in {VARIABLE}"),
+        }
     }
 
     /// A value that differs for another URL or share, and for another repository on a disk. `None`
@@ -135,16 +212,10 @@ impl Repository {
         }
     }
 
-    /// The line with which the owner runs restic on this repository. It has no secret.
-    pub fn line(&self, arguments: &str) -> String {
-        let restic = format!("restic -p {PASSWORD} {arguments}");
-        let words = self.owner().map(|owner| as_user(owner, RESTORE_CAPABILITIES).join(" ") + " ");
-        match self.dir() {
-            Some(dir) => {
-                format!("sudo {}{restic} -r {}", words.unwrap_or_default(), shell_word(dir))
-            }
-            None => format!("sudo sh -ac {}", single_quoted(&format!(". {SETTINGS}; {restic}"))),
-        }
+    /// Whether its directory refuses every write, and so a lock.
+    pub fn is_read_only(&self) -> bool {
+        self.dir()
+            .is_some_and(|dir| self.access(|| access(dir, Access::WRITE_OK)) == Err(Errno::ROFS))
     }
 }
 
@@ -170,49 +241,9 @@ pub fn content_id(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest(&SHA256, bytes).as_ref())
 }
 
-/// Reads lines of the form `NAME=value`, with or without the `export` of restic's manual. Unlike in
-/// systemd's files, a value is literal apart from the quotes around it: it may be the password of
-/// an existing repository. An error names only the variable, for the same reason.
-fn parse_settings(text: &str) -> Result<BTreeMap<String, String>> {
-    let mut variables = BTreeMap::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
-        let Some((name, value)) = line.split_once('=') else { continue };
-        let name = name.trim_end();
-        let value = value.trim_start().trim_matches(['"', '\'']);
-        let is_literal = line.ends_with('\'');
-        let exported = name.strip_prefix("export ").map(str::trim);
-        let name = exported.unwrap_or(name);
-        // The owner would expect a shell to expand that.
-        if exported.is_some() && value.contains(['$', '`']) && !is_literal {
-            return Err(failure(format!(
-                "{name} in {SETTINGS} has a $ or a `, which only a shell expands"
-            ))
-            .hint("write the value itself, between single quotes"));
-        }
-        variables.insert(name.to_owned(), value.to_owned());
-    }
-    Ok(variables)
-}
-
-/// The directory of the service's backups, if the owner has chosen one.
-fn backup_dir(service: &Service) -> Option<PathBuf> {
-    match service.config.backups.as_ref().map(Destination::of) {
-        Some(Destination::Directory(dir)) if service.has_other_destination() => Some(dir),
-        _ => None,
-    }
-}
-
-/// On a share, only the directory of the `backups` is known to be writable. A repository that
-/// exists beside it stays in use.
-fn default_dir(
-    backups: &Path,
-    mounts: &Mounts,
-    has_repository: &dyn Fn(&Path) -> bool,
-) -> Result<PathBuf> {
-    let beside =
-        mounts.disk_holding(backups).ok_or_else(|| unmounted(backups))?.point.join(DIR_NAME);
-    let is_share = mounts.holding(backups).is_some_and(Mount::is_remote);
-    Ok(if is_share && !has_repository(&beside) { backups.join(DIR_NAME) } else { beside })
+/// The destination of the service's backups, if the owner has chosen one.
+pub fn chosen_destination(service: &Service) -> Option<Destination> {
+    if service.has_other_destination() { installed_destination(service) } else { None }
 }
 
 fn unmounted(backups: &Path) -> CommandError {
@@ -221,7 +252,7 @@ fn unmounted(backups: &Path) -> CommandError {
 }
 
 fn no_disk() -> CommandError {
-    failure("the volumes' backup needs a repository, and Bramble's backups go to no disk")
+    failure("the volumes' backup needs a repository, and Bramble's backups go to no disk or bucket")
         .remedy(format!("Run `sudo bramble backup /mnt/usb`, or set {VARIABLE} in {SETTINGS}"))
 }
 
@@ -230,12 +261,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_may_be_exported_and_an_error_keeps_their_values() {
-        let parsed =
-            parse_settings("A=a$1\n# export B=no\n  export  C='c $1'\nexport D=\"d=\"\n").unwrap();
-        assert_eq!(format!("{parsed:?}"), r#"{"A": "a$1", "C": "c $1", "D": "d="}"#);
-        assert_eq!(parse_settings("P=a\\b'c\\\nQ=q").unwrap()["P"], "a\\b'c\\");
-        let error = parse_settings("export KEY=$(cat hush)").unwrap_err().to_string();
-        assert!(error.contains("KEY") && !error.contains("hush"), "{error}");
+    fn bucket_of_the_backups_gets_a_repository_that_is_remembered_in_format_1() {
+        let keys = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "throwaway")];
+        let keys = keys.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let parsed = Destination::parse("s3://backups/home?endpoint=https://nas:9000", &keys);
+        let Ok(Destination::Bucket(bucket)) = parsed else { panic!("{parsed:?}") };
+        let repository = Repository::in_bucket(bucket.settings(), bucket.variables().unwrap());
+        assert_eq!(repository.label(), "s3:https://nas:9000/backups/home/volumes");
+        let text = include_str!("../../../../../tests/compat/fixtures/volumes-repository-1.json");
+        assert_eq!(bramble_core::json::to_string(&repository), text.trim_end());
+        assert!(repository == serde_json::from_str(text).unwrap());
     }
 }

@@ -1,24 +1,34 @@
-//! Runs restic. Every call works with restic 0.14 and later, and its messages reach stderr.
+//! Runs restic. Every call works with restic 0.14 and later, and its messages reach stderr. Its exit
+//! codes and its JSON decide, because its wording changes between versions.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, sleep};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::PASSWORD;
 use super::repository::{READ_CAPABILITIES, RESTORE_CAPABILITIES, Repository, as_user};
+use super::settings::{PASSWORD_VARIABLES, REPOSITORY_FILE};
 use crate::board::machine::program;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The command that installs restic.
 pub const INSTALL: &str = "sudo apt install restic";
+/// The oldest version that has every flag in use here.
+const OLDEST: (u32, u32) = (0, 14);
+/// The exit code if another process has a lock, and the first version that has it.
+const LOCKED: i32 = 11;
+const HAS_LOCKED: (u32, u32) = (0, 17);
+/// How often an earlier version's failure is blamed on a lock that has ended before anyone looked.
+const MAX_UNSEEN_LOCKS: usize = 3;
 /// restic's variable for its cache. The unit names a directory in memory.
 const CACHE: &str = "RESTIC_CACHE_DIR";
 /// How long another board's lock is waited for. Its first backup may take hours.
@@ -47,6 +57,8 @@ pub struct Finished {
     pub output: String,
     /// The lines on stderr.
     pub messages: Vec<String>,
+    /// The files for which it has reported an error in JSON.
+    pub failed_files: Vec<PathBuf>,
     /// Whether the caller has interrupted it.
     pub was_stopped: bool,
 }
@@ -66,33 +78,47 @@ pub struct Entry {
     pub mtime: String,
 }
 
-/// Whether the program can be run.
+/// Whether a usable version of the program can be run.
 pub fn is_installed() -> bool {
     version().is_ok()
 }
 
-fn version() -> Result<(u32, u32)> {
+/// Fails if the program is missing or too old.
+pub fn version() -> Result<(u32, u32)> {
     let text = program::output(Command::new("restic").arg("version"))
         .map_err(|_| failure("cannot run restic").hint(format!("run `{INSTALL}`")))?;
     let mut numbers = text.split([' ', '.']).filter_map(|word| word.parse().ok());
-    Ok((numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default()))
+    let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
+    if version < OLDEST {
+        return Err(failure(format!("restic {}.{} is too old", version.0, version.1))
+            .hint("install 0.14 or later from https://restic.net"));
+    }
+    Ok(version)
 }
 
 impl Restic {
-    /// Fails if the program is missing.
+    /// Fails if the program is missing or too old.
     pub fn new(repository: Repository) -> Result<Restic> {
         Ok(Restic { repository, password: PASSWORD.into(), version: version()? })
     }
 
     /// One of restic's commands, with its first `arguments`.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let Repository { variables, .. } = &self.repository;
+        let Repository { variables, flags, .. } = &self.repository;
         let capabilities =
             if arguments[0] == "restore" { RESTORE_CAPABILITIES } else { READ_CAPABILITIES };
         let wrapper = self.repository.owner().map(|owner| as_user(owner, capabilities));
         let words = Vec::from_iter(wrapper.into_iter().flatten().chain(["restic".to_owned()]));
         let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).envs(variables).arg("--password-file").arg(&self.password);
+        for name in PASSWORD_VARIABLES.into_iter().chain([REPOSITORY_FILE]) {
+            command.env_remove(name);
+        }
+        command
+            .args(&words[1..])
+            .envs(variables)
+            .args(flags)
+            .arg("--password-file")
+            .arg(&self.password);
         // The default cache would wear the card. Only a remote repository gains by one.
         let has_cache = variables.contains_key(CACHE) || std::env::var_os(CACHE).is_some();
         if !has_cache || self.repository.dir().is_some() {
@@ -119,26 +145,43 @@ impl Restic {
         output.lines().map(parse).collect()
     }
 
-    /// Removes the locks of processes that have died, as in a power cut. Returns whether another
-    /// process still holds one. restic 0.14 has no exit code for that.
-    pub fn is_locked(&self) -> Result<bool> {
-        self.run(&["unlock"])?;
-        Ok(!self.run(&["list", "locks", "--no-lock", "--quiet"])?.trim().is_empty())
+    /// The ids of the repository's files of one `kind`, such as `keys`.
+    pub fn ids(&self, kind: &str) -> Result<Vec<String>> {
+        Ok(self.run(&["list", kind, "--no-lock", "--quiet"])?.lines().map(str::to_owned).collect())
     }
 
-    /// Repeats a failed `attempt` for as long as another process has a lock, and once more.
-    pub fn despite_locks<T>(&self, attempt: &dyn Fn() -> Result<T>) -> Result<T> {
+    /// Removes the locks of processes that have died, as in a power cut. Returns whether another
+    /// process still holds one.
+    pub fn is_locked(&self) -> Result<bool> {
+        self.run(&["unlock"])?;
+        Ok(!self.ids("locks")?.is_empty())
+    }
+
+    /// Runs a command that takes a lock, as soon as it gets that.
+    pub fn run_locking(&self, arguments: &[&str]) -> Result<Finished> {
+        self.despite_locks(&mut || execute(&mut self.command(arguments), &|_| false))
+    }
+
+    /// Repeats an `attempt` for as long as another process's lock may be what fails it.
+    pub fn despite_locks(&self, attempt: &mut dyn FnMut() -> Result<Finished>) -> Result<Finished> {
         let start = Instant::now();
-        let mut was_locked = true;
+        let lock_code = if self.version < HAS_LOCKED { 1 } else { LOCKED };
+        let mut unseen = 0;
         loop {
-            let error = match attempt() {
-                Err(error) if was_locked && start.elapsed() < LOCK_TIMEOUT => error,
-                result => return result,
-            };
-            was_locked = self.is_locked().map_err(|_| error)?;
-            if was_locked {
+            let finished = attempt()?;
+            let may_be_locked = finished.code == Some(lock_code) && !finished.was_stopped;
+            if !may_be_locked || start.elapsed() > LOCK_TIMEOUT {
+                return Ok(finished);
+            }
+            let Ok(is_locked) = self.is_locked() else { return Ok(finished) };
+            if is_locked {
                 println_lossy!("Waiting for another process's lock on the repository.");
                 sleep((start.elapsed() / 4).clamp(MIN_LOCK_PAUSE, MAX_LOCK_PAUSE));
+            } else if lock_code != LOCKED {
+                if unseen == MAX_UNSEEN_LOCKS {
+                    return Ok(finished);
+                }
+                unseen += 1;
             }
         }
     }
@@ -157,7 +200,7 @@ impl Finished {
         failure(format!("`restic {name}` has failed{cause}"))
     }
 
-    /// Whether a message contains `words`.
+    /// Whether a message contains `words`. That may serve only to salvage a restore that has failed.
     pub fn says(&self, words: &str) -> bool {
         self.messages.iter().any(|line| line.contains(words))
     }
@@ -183,10 +226,12 @@ pub fn execute(command: &mut Command, must_stop: &dyn Fn(u32) -> bool) -> Result
             was_stopped = true;
         }
     }
+    let (messages, failed_files) = messages.join().expect("a panic aborts the process");
     Ok(Finished {
         code: child.wait().map_err(failed)?.code(),
         output: output.join().expect("a panic aborts the process").map_err(failed)?,
-        messages: messages.join().expect("a panic aborts the process"),
+        messages,
+        failed_files,
         was_stopped,
     })
 }
@@ -196,17 +241,26 @@ fn interrupt(restic: &Child) {
     _ = kill_process(Pid::from_child(restic), Signal::INT);
 }
 
-/// Prints the lines of restic's stderr, which may quote the names of files, and returns them.
-fn relay(stderr: impl Read) -> Vec<String> {
+/// Prints the lines of restic's stderr, which may quote the names of files. Returns them, and the
+/// files that its errors in JSON name.
+fn relay(stderr: impl Read) -> (Vec<String>, Vec<PathBuf>) {
     let mut messages = Vec::new();
+    let mut files = Vec::new();
     for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy_owned(line);
+        let mut line = String::from_utf8_lossy_owned(line);
+        let error: Value = serde_json::from_str(&line).unwrap_or_default();
+        if let Some(file) = error["item"].as_str() {
+            line = format!("cannot read {file}: {}", error["error"]);
+            files.push(file.into());
+        } else if let Some(message) = error["message"].as_str() {
+            line = message.trim_end().to_owned();
+        }
         if !line.trim().is_empty() {
             eprintln_lossy!("{}", bramble_core::escape::text(&line));
             messages.extend((messages.len() < MAX_MESSAGES).then_some(line));
         }
     }
-    messages
+    (messages, files)
 }
 
 /// Parses the output of a command with `--json`.
@@ -215,9 +269,9 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
         .map_err(|error| failure(format!("cannot read restic's output: {error}")))
 }
 
-/// Converts one of restic's times.
-pub fn to_system_time(time: Timestamp) -> SystemTime {
-    UNIX_EPOCH + Duration::try_from(time.as_duration()).unwrap_or_default()
+/// One of restic's times, since 1970. An earlier one counts as that year's start.
+pub fn parse_time(text: &str) -> Option<Duration> {
+    Some(text.parse::<Timestamp>().ok()?.as_duration().try_into().unwrap_or_default())
 }
 
 /// The pattern for `--include` or `--exclude` that matches only `path`.

@@ -2,49 +2,73 @@
 //!
 //! - A volume keeps every copy of its last seven nights, so an extra run displaces none. It also
 //!   keeps the first copy of each of its last four weeks, and its last complete one.
-//! - An incomplete copy counts only among the incomplete ones, and expires once a whole one follows.
+//! - A worse copy displaces no better one. Of one run's passes, only the best stays.
 //! - A volume that has vanished with its claim keeps all those for four weeks after the last.
 
 use std::collections::BTreeSet;
 
 use super::copies::{Quality, SavedCopy};
-use super::selection;
+use super::{VolumeSet, Volumes, selection};
 
 const KEPT_NIGHTS: usize = 7;
 const KEPT_WEEKS: usize = 4;
 const NIGHTS_PER_WEEK: i64 = 7;
 const NIGHTS_AFTER_VANISHING: i64 = 28;
 
-/// The ids of the snapshots of which no copy is kept in this `night`. `is_in_use` tells by its name
-/// whether a volume exists or is claimed.
+/// The ids of the snapshots of which no copy is kept in this `night`. The `known` volumes exist or
+/// are claimed, and `is_awaited` tells by its name whether a volume must keep every copy.
 pub fn expired<'a>(
     copies: &'a [SavedCopy],
     night: i64,
-    is_in_use: &dyn Fn(&str) -> bool,
+    known: &VolumeSet,
+    place: &Volumes,
+    is_awaited: &dyn Fn(&str) -> bool,
 ) -> BTreeSet<&'a str> {
-    let mut ids = BTreeSet::from_iter(copies.iter().map(|copy| copy.id.as_str()));
-    for (name, of_dir) in selection::series(copies) {
-        for (age, series) in of_dir.iter().enumerate() {
-            let has_vanished = age > 0 || !is_in_use(name);
-            if !has_vanished || night - series.copies[0].run.night <= NIGHTS_AFTER_VANISHING {
-                for copy in kept(&series.copies) {
-                    ids.remove(copy.id.as_str());
-                }
-            }
+    let mut ids = BTreeSet::new();
+    let mut staying = Vec::new();
+    let of_known = known.values().map(|volume| (volume, selection::fitting(copies, volume, place)));
+    for (volume, group) in of_known {
+        ids.extend(group.iter().map(|copy| copy.id.as_str()));
+        staying.extend(kept(&group));
+        if is_awaited(&volume.name) {
+            staying.extend(group.iter().filter(|copy| copy.quality != Quality::Awaited));
         }
+    }
+    for mut group in selection::remaining(copies, known, place) {
+        group.retain(|copy| copy.board == place.node);
+        ids.extend(group.iter().map(|copy| copy.id.as_str()));
+        let is_recent = night - group[0].run.night <= NIGHTS_AFTER_VANISHING;
+        if is_recent || is_awaited(&group[0].volume.name) {
+            staying.extend(kept(&group));
+        }
+    }
+    for copy in staying {
+        ids.remove(copy.id.as_str());
     }
     ids
 }
 
+/// The ids of the `fitting` copies that a volume gives up if its next one does not fit, from the
+/// oldest. It keeps its last copy, its last complete one, and any snapshot of several volumes.
+pub fn expendable<'a>(fitting: &[&'a SavedCopy]) -> Vec<&'a str> {
+    let last = [selection::newest(fitting), last_complete(fitting)];
+    let is_spare = |copy: &&&SavedCopy| copy.run.sequence > 0 && !last.contains(&Some(**copy));
+    fitting.iter().rev().filter(is_spare).map(|copy| copy.id.as_str()).collect()
+}
+
+fn last_complete<'a>(copies: &[&'a SavedCopy]) -> Option<&'a SavedCopy> {
+    copies.iter().copied().find(|copy| copy.quality == Quality::Complete)
+}
+
 fn kept<'a>(copies: &[&'a SavedCopy]) -> Vec<&'a SavedCopy> {
-    let whole = Vec::from_iter(copies.iter().copied().filter(|copy| copy.is_whole()));
-    let latest = Vec::from_iter(copies.iter().copied().take_while(|copy| !copy.is_whole()));
-    let last_complete = whole.iter().find(|copy| copy.quality == Quality::Complete);
-    let mut kept = Vec::from_iter(last_complete.copied());
-    for group in [whole, latest] {
+    let mut best = copies.to_vec();
+    best.dedup_by_key(|copy| (copy.run.sequence, &copy.board));
+    let mut kept = Vec::from_iter(last_complete(copies));
+    for worst in [Quality::Awaited, Quality::Incomplete, Quality::InUse] {
+        best.retain(|copy| copy.quality <= worst);
         let week = |copy: &SavedCopy| copy.run.night.div_euclid(NIGHTS_PER_WEEK);
-        let nights = group.chunk_by(|one, other| one.run.night == other.run.night);
-        let weeks = group.chunk_by(|one, other| week(one) == week(other));
+        let nights = best.chunk_by(|one, other| one.run.night == other.run.night);
+        let weeks = best.chunk_by(|one, other| week(one) == week(other));
         kept.extend(nights.take(KEPT_NIGHTS).flatten());
         kept.extend(weeks.take(KEPT_WEEKS).filter_map(<[_]>::last));
     }
@@ -59,7 +83,8 @@ mod tests {
     /// The sequence numbers that stay, of `copies` from the oldest.
     fn staying(mut copies: Vec<SavedCopy>, night: i64, is_in_use: bool) -> Vec<i64> {
         copies.reverse();
-        let expired = expired(&copies, night, &|_| is_in_use);
+        let known = VolumeSet::from_iter(is_in_use.then(|| ("a".into(), copies[0].volume.clone())));
+        let expired = expired(&copies, night, &known, &Volumes::default(), &|_| false);
         let staying = copies.iter().rev().filter(|copy| !expired.contains(&*copy.id));
         staying.map(|copy| copy.run.sequence).collect()
     }
@@ -82,8 +107,17 @@ mod tests {
         let expected = [1, 35, 42, 49, 54, 55, 56, 57, 58, 59, 60];
         assert_eq!(with(Quality::InUse), expected);
         assert_eq!(with(Quality::Incomplete), expected);
-        let first_pass = SavedCopy { quality: Quality::Incomplete, ..copy(1, 1, None) };
-        assert_eq!(staying(vec![first_pass, copy(2, 1, None)], 1, true), [2]);
+        let incomplete = SavedCopy { quality: Quality::Incomplete, ..copy(1, 1, None) };
+        assert_eq!(staying(vec![incomplete.clone(), copy(2, 2, None)], 2, true), [1, 2]);
+        let first_pass = SavedCopy { id: "pass".into(), ..incomplete };
+        assert_eq!(staying(vec![first_pass, copy(1, 1, None)], 1, true), [1]);
+    }
+
+    #[test]
+    fn volume_that_does_not_fit_keeps_its_last_and_its_last_complete_copy() {
+        let mut copies = [4, 3, 2, 1, 0].map(|number| copy(number, number, None));
+        copies[0].quality = Quality::InUse;
+        assert_eq!(expendable(&Vec::from_iter(&copies)), ["1", "2"]);
     }
 
     #[test]

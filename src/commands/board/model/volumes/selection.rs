@@ -1,83 +1,145 @@
-//! Decides which copy of a volume a restore takes. This module does no I/O.
+//! Decides which copies belong to a volume. The status, `restore`, `undo` and retention all ask
+//! [`fitting`]. This module does no I/O.
 //!
 //! Every list of copies here begins with the newest, by their sequence numbers.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bramble_core::backup::At;
 
-use super::Volume;
-use super::copies::SavedCopy;
-use super::restic::to_system_time;
+use super::copies::{Quality, SavedCopy};
+use super::{Volume, VolumeSet, Volumes};
 use crate::terminal::{Result, failure};
 
-/// The copies of one directory while it belonged to one PersistentVolume. Under a `pathPattern`,
-/// a new claim can get the directory of a deleted one.
-pub struct Series<'a> {
-    pub persistent_volume: Option<&'a str>,
-    pub copies: Vec<&'a SavedCopy>,
+/// The copies of `volume`, which is on the board `place`.
+///
+/// | The copy and the volume | The copy fits if it has |
+/// |---|---|
+/// | Both have a PersistentVolume | The same one, or else the same claim and directory |
+/// | One has none | The same directory, on the same board |
+///
+/// The provisioner's names are unique, so a board's name does not matter for its volumes. Two boards
+/// can have different files under a name that the owner has chosen. Such a volume takes another
+/// board's copies only while it has none here.
+pub fn fitting<'a>(
+    copies: &'a [SavedCopy],
+    volume: &Volume,
+    place: &Volumes,
+) -> Vec<&'a SavedCopy> {
+    let dir = place.dir.join(&volume.name);
+    let is_own = |copy: &SavedCopy| copy.board == place.node;
+    let fits = |copy: &&SavedCopy| {
+        let has_same_dir = || copy.volume.name == volume.name || copy.path == dir;
+        match (&copy.volume.persistent_volume, &volume.persistent_volume) {
+            (Some(saved), Some(wanted)) => {
+                saved == wanted || copy.volume.claim == volume.claim && has_same_dir()
+            }
+            _ => is_own(copy) && has_same_dir(),
+        }
+    };
+    let mut fitting = Vec::from_iter(copies.iter().filter(fits));
+    if let Some(last_own) = fitting.iter().copied().find(|copy| is_own(copy)) {
+        fitting.retain(|copy| is_own(copy) || volume.is_provisioned);
+        // Release 0.10.0 numbered each board's copies apart, so a higher number alone proves nothing.
+        fitting.sort_by_key(|copy| !is_own(copy) && copy.time < last_own.time);
+    }
+    fitting
 }
 
-/// The series of each directory, from the newest. A copy that names no PersistentVolume belongs to
-/// the series of the next later one.
-pub fn series(copies: &[SavedCopy]) -> BTreeMap<&str, Vec<Series<'_>>> {
-    let mut all: BTreeMap<&str, Vec<Series<'_>>> = BTreeMap::new();
-    for copy in copies {
-        let own = copy.volume.persistent_volume.as_deref();
-        let of_dir = all.entry(&copy.volume.name).or_default();
-        match of_dir.last_mut() {
-            Some(last)
-                if own.zip(last.persistent_volume).is_none_or(|(one, other)| one == other) =>
-            {
-                last.persistent_volume = last.persistent_volume.or(own);
-                last.copies.push(copy);
-            }
-            _ => of_dir.push(Series { persistent_volume: own, copies: vec![copy] }),
+/// The one of a volume's `fitting` copies that a restore takes unasked.
+pub fn newest<'a>(fitting: &[&'a SavedCopy]) -> Option<&'a SavedCopy> {
+    fitting.iter().copied().find(|copy| copy.quality != Quality::Awaited)
+}
+
+/// The copies that have the claim of `volume`, but are not among its `fitting` ones.
+pub fn others_of_claim<'a>(
+    copies: &'a [SavedCopy],
+    volume: &Volume,
+    fitting: &[&SavedCopy],
+) -> Vec<&'a SavedCopy> {
+    let has_claim = |copy: &&SavedCopy| volume.claim.is_some() && copy.volume.claim == volume.claim;
+    copies.iter().filter(has_claim).filter(|copy| !fitting.contains(copy)).collect()
+}
+
+/// The board's copies that fit none of the `known` volumes, grouped by the volume of the newest.
+pub fn remaining<'a>(
+    copies: &'a [SavedCopy],
+    known: &VolumeSet,
+    place: &Volumes,
+) -> Vec<Vec<&'a SavedCopy>> {
+    let key = |copy: &'a SavedCopy| (&copy.id, &copy.volume.name);
+    let of_known = known.values().flat_map(|volume| fitting(copies, volume, place));
+    let mut taken = BTreeSet::from_iter(of_known.map(key));
+    let mut groups = Vec::new();
+    for first in copies.iter().filter(|copy| copy.board == place.node) {
+        if !taken.contains(&key(first)) {
+            let mut group = fitting(copies, &first.volume, place);
+            group.retain(|copy| !taken.contains(&key(copy)));
+            taken.extend(group.iter().copied().map(key));
+            groups.push(group);
         }
     }
-    all
+    groups
 }
 
-/// The copies of `volume`, without those of another PersistentVolume in its directory.
-pub fn own_copies<'a>(copies: &'a [SavedCopy], volume: &Volume) -> Vec<&'a SavedCopy> {
-    let wanted = volume.persistent_volume.as_deref();
-    let of_dir = series(copies).remove(&*volume.name).unwrap_or_default();
-    let is_own = |series: &Series<'_>| {
-        series.persistent_volume.zip(wanted).is_none_or(|(one, other)| one == other)
-    };
-    of_dir.into_iter().filter(is_own).flat_map(|series| series.copies).collect()
-}
-
-/// The `copies` in the order in which a restore tries them: those with all files come first.
-pub fn by_preference(mut copies: Vec<&SavedCopy>) -> Vec<&SavedCopy> {
-    copies.sort_by_key(|copy| !copy.is_whole());
-    copies
-}
-
-/// Those of one volume's `copies` that existed at a time, or that have at most a number. Fails if
-/// their dates contradict their order around that time.
-pub fn until<'a>(copies: &[&'a SavedCopy], at: At) -> Result<Vec<&'a SavedCopy>> {
-    let is_earlier = |copy: &SavedCopy| match at {
-        At::Revision(number) => copy.run.sequence <= number,
-        At::Time(time) => to_system_time(copy.time) <= time,
-    };
-    let later = copies.iter().take_while(|copy| !is_earlier(copy)).count();
-    if copies[later..].iter().all(|copy| is_earlier(copy)) {
-        return Ok(copies[later..].to_vec());
+/// The volumes that had a claim when they were last saved. They stand in for a store that is off.
+pub fn last_claimed(copies: &[SavedCopy], place: &Volumes) -> VolumeSet {
+    let own = copies.iter().rev().filter(|copy| copy.board == place.node);
+    let mut last = VolumeSet::new();
+    for copy in own {
+        last.insert(copy.volume.name.clone(), copy.volume.clone());
     }
-    let list = Vec::from_iter(copies.iter().map(|copy| copy.describe())).join("; ");
+    last.retain(|_, volume| volume.claim.is_some());
+    last
+}
+
+/// The copy that the owner names. A number is exact, and may be that of one of the claim's `others`.
+/// A time selects the last `fitting` copy before it. Fails if either is ambiguous.
+pub fn named<'a>(
+    fitting: &[&'a SavedCopy],
+    others: &[&'a SavedCopy],
+    at: At,
+) -> Result<Option<&'a SavedCopy>> {
+    let time = match at {
+        At::Time(time) => time,
+        At::Revision(number) => return numbered(fitting, others, number),
+    };
+    let is_earlier = |copy: &&SavedCopy| copy.system_time() <= time;
+    let earlier = &fitting[fitting.iter().take_while(|copy| !is_earlier(copy)).count()..];
+    if earlier.iter().all(is_earlier) {
+        return Ok(newest(earlier));
+    }
+    let list = Vec::from_iter(fitting.iter().map(|copy| copy.describe())).join("; ");
     Err(failure(format!(
         "the clock was wrong for a copy of {}, so that time is ambiguous",
-        copies[0].volume
+        fitting[0].volume
     ))
     .remedy(format!("Give --at the number of one of these: {list}")))
 }
 
+fn numbered<'a>(
+    fitting: &[&'a SavedCopy],
+    others: &[&'a SavedCopy],
+    number: i64,
+) -> Result<Option<&'a SavedCopy>> {
+    let has_number = |copy: &&SavedCopy| copy.run.sequence == number;
+    if let Some(copy) = fitting.iter().copied().find(has_number) {
+        return Ok(Some(copy));
+    }
+    let matches = Vec::from_iter(others.iter().copied().filter(has_number));
+    let Some(first) = matches.first() else { return Ok(None) };
+    if matches.iter().any(|copy| (&copy.board, &copy.path) != (&first.board, &first.path)) {
+        return Err(failure(format!("several volumes of {} have a copy {number}", first.volume))
+            .hint("name the PersistentVolume instead of the claim, or add --member"));
+    }
+    Ok(Some(first))
+}
+
 #[cfg(test)]
 pub mod tests {
-    use jiff::Timestamp;
+    use std::time::{Duration, UNIX_EPOCH};
 
-    use super::super::copies::{Quality, Run};
+    use super::super::copies::Run;
     use super::*;
 
     /// A complete copy of the directory `a`, whose id is its sequence number.
@@ -86,40 +148,76 @@ pub mod tests {
             id: sequence.to_string(),
             volume: Volume {
                 persistent_volume: persistent_volume.map(Into::into),
+                claim: persistent_volume.map(|name| format!("shop/{name}")),
                 ..Volume::unclaimed("a")
             },
+            path: "/old/a".into(),
             quality: Quality::Complete,
             run: Run { sequence, night, repaired_in: None },
-            time: Timestamp::from_second(night).unwrap(),
+            time: Duration::from_secs(night.unsigned_abs()),
             ..SavedCopy::default()
         }
     }
 
-    fn ids(copies: &[&SavedCopy]) -> String {
-        Vec::from_iter(copies.iter().map(|copy| &*copy.id)).join(" ")
+    fn ids(copies: &[SavedCopy], volume: &Volume) -> String {
+        let fitting = fitting(copies, volume, &Volumes::default());
+        Vec::from_iter(fitting.iter().map(|copy| &*copy.id)).join(" ")
     }
 
     #[test]
-    fn directory_of_a_deleted_claim_keeps_its_copies_apart() {
-        let mut copies = [(5, None), (4, Some("new")), (3, Some("old")), (2, None)]
-            .map(|(n, pv)| copy(n, n, pv));
-        assert_eq!(ids(&own_copies(&copies, &copies[1].volume)), "5 4");
-        assert_eq!(ids(&own_copies(&copies, &copies[2].volume)), "3 2");
-        assert_eq!(ids(&own_copies(&copies, &copy(0, 0, Some("third")).volume)), "");
-        copies[0].quality = Quality::Incomplete;
-        assert_eq!(ids(&by_preference(own_copies(&copies, &copies[0].volume))), "4 3 2 5");
+    fn copy_fits_its_persistent_volume_or_its_claim_and_directory() {
+        let copies = [copy(2, 2, Some("new")), copy(1, 1, Some("old"))];
+        for (persistent_volume, claim, dir, expected) in [
+            ("new", "shop/new", "a", "2"),
+            ("old", "shop/renamed", "moved", "1"),
+            ("rebound", "shop/old", "a", "1"),
+            ("rebound", "shop/old", "/old/a", "1"),
+            ("again", "shop/old", "b", ""),
+            ("third", "shop/third", "a", ""),
+        ] {
+            let volume = Volume {
+                persistent_volume: Some(persistent_volume.into()),
+                claim: Some(claim.into()),
+                ..Volume::unclaimed(dir)
+            };
+            assert_eq!(ids(&copies, &volume), expected, "{volume:?}");
+        }
+        assert_eq!(ids(&copies, &Volume::unclaimed("a")), "2 1");
+        assert_eq!(ids(&[copy(1, 1, None)], &copies[0].volume), "1");
     }
 
     #[test]
-    fn time_selects_only_where_the_dates_agree_with_the_order() {
+    fn boards_name_matters_only_for_names_that_the_owner_has_chosen() {
+        let other = |sequence, night| SavedCopy {
+            board: "pi2".into(),
+            ..copy(sequence, night, Some("pv"))
+        };
+        let own = copy(3, 30, Some("pv"));
+        let provisioned = Volume { is_provisioned: true, ..own.volume.clone() };
+        assert_eq!(ids(&[other(4, 40), own.clone()], &provisioned), "4 3");
+        assert_eq!(ids(&[other(9, 9), own.clone()], &provisioned), "3 9");
+        assert_eq!(ids(&[other(4, 40), own.clone()], &own.volume), "3");
+        assert_eq!(ids(&[other(4, 40)], &own.volume), "4");
+        assert_eq!(ids(&[other(4, 40)], &Volume::unclaimed("a")), "");
+    }
+
+    #[test]
+    fn number_is_exact_and_a_time_needs_dates_that_agree_with_the_order() {
         // The third run had a clock that was ahead.
-        let copies =
-            [(5, 50), (4, 40), (3, 99), (2, 20), (1, 10)].map(|(n, time)| copy(n, time, None));
-        let select = |at| until(&Vec::from_iter(&copies), at).map(|copies| ids(&copies)).ok();
-        let time = |second| At::Time(to_system_time(Timestamp::from_second(second).unwrap()));
-        assert_eq!(select(time(25)).unwrap(), "2 1");
-        assert_eq!(select(time(5)).unwrap(), "");
-        assert_eq!(select(time(45)), None);
-        assert_eq!(select(At::Revision(4)).unwrap(), "4 3 2 1");
+        let mut copies =
+            [(6, 60), (4, 40), (3, 99), (2, 20), (1, 10)].map(|(n, time)| copy(n, time, None));
+        copies[0].quality = Quality::Awaited;
+        copies[1].quality = Quality::Incomplete;
+        let fitting = Vec::from_iter(&copies);
+        assert_eq!(newest(&fitting), Some(&copies[1]));
+        let other = copy(7, 7, None);
+        let select = |at| Some(named(&fitting, &[&other], at).ok()?.map(|copy| copy.run.sequence));
+        let time = |second| At::Time(UNIX_EPOCH + Duration::from_secs(second));
+        assert_eq!(
+            [25, 5, 45].map(|second| select(time(second))),
+            [Some(Some(2)), Some(None), None]
+        );
+        let numbers = [4, 5, 6, 7].map(|number| select(At::Revision(number)).unwrap());
+        assert_eq!(numbers, [Some(4), None, Some(6), Some(7)]);
     }
 }

@@ -13,6 +13,7 @@ use bramble_core::server::{UnsavedReason, VolumeReport};
 use bramble_core::time_text::span;
 
 use super::repository::Repository;
+use super::{restic, saved};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{VOLUMES_CHOSEN, VOLUMES_STATE, VOLUMES_TIMER};
@@ -70,6 +71,11 @@ pub fn start_run() -> Result<()> {
     start_job(UNIT)
 }
 
+/// Repeats a run that an earlier boot has left unfinished.
+pub fn resume_run() -> Result<()> {
+    if Choice::read() == Choice::On && saved::take_over_run()? { start_run() } else { Ok(()) }
+}
+
 /// The warning if volumes lack a current copy, although the owner has chosen a place for backups.
 pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding> {
     let has = |reason| report.iter().flat_map(|all| &all.unsaved).any(|one| one.reason == reason);
@@ -78,7 +84,10 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
     let repository = Repository::unverified(service);
     match Choice::read() {
         Choice::Open if has(UnsavedReason::TimerOff) && service.has_other_destination() => {
-            let cause = repository.err().map(|error| format!(" First, {error}."));
+            let cause = repository
+                .and_then(|_| restic::version())
+                .err()
+                .map(|error| format!(" First, {error}."));
             let message = format!(
                 "The volumes have no backup.{} If you save them in another way, run `sudo systemctl mask {UNIT}.timer` instead.",
                 cause.unwrap_or_default()
@@ -98,6 +107,9 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
         && service.variable("ETCD_BACKUP_DIR").is_some_and(lacks_disk)
     {
         return None;
+    } else if has(UnsavedReason::Damaged) && repository.is_ok_and(|own| own.dir().is_none()) {
+        "The volumes' remote repository is damaged, and Bramble repairs only a local one: run `restic check --read-data` on it, then the \
+         `restic repair` commands that it names, and take a backup.".to_owned()
     } else if has(UnsavedReason::Damaged) {
         "The volumes' repository is damaged: check its disk, and take a backup, which saves the files again.".to_owned()
     } else if let Some(problem) = last_run_problem() {
@@ -106,6 +118,8 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
         )
     } else if has(UnsavedReason::NoRepository) {
         "The repository with the volumes' copies is missing or replaced: take a backup, unless one is running.".to_owned()
+    } else if has(UnsavedReason::NotCarried) && service.has_other_destination() {
+        "No backup is known to carry the present address and password of the volumes' repository: take a backup of the volumes, which checks that.".to_owned()
     } else {
         return None;
     };

@@ -5,9 +5,14 @@ use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 use walkdir::WalkDir;
 use walkdir::os::unix::MetadataExt as _;
 
+/// A directory that has one of these files is left out.
+pub const MARKERS: [&str; 2] = [".nobackup", "CACHEDIR.TAG"];
+/// The most such directories that are recorded. Each takes a tag.
+const MAX_LEFT_OUT: usize = 20;
 /// The unit of `st_blocks`, in bytes.
 const BLOCK_BYTES: u64 = 512;
 /// A file counts as sparse if its holes have at least this many bytes.
@@ -18,29 +23,53 @@ const MAX_SPARSE_FILES: usize = 100;
 /// A volume's files at one time.
 #[derive(Clone, Debug, Default)]
 pub struct Tree {
-    /// It differs between two scans if a file was written, created, removed or renamed meanwhile.
-    pub fingerprint: u64,
+    /// A hash of each entry. They differ between two scans if a file was written, created, removed
+    /// or renamed meanwhile.
+    pub stamps: HashSet<u64>,
     /// The space that the files take. Holes and further hard links take none.
     pub bytes: u64,
     /// The relative paths of the files with the largest holes.
     pub sparse_files: Vec<String>,
+    /// The relative paths of the first directories that have one of the [`MARKERS`].
+    pub left_out: Vec<String>,
+    /// The files that differ from an earlier scan.
+    changed: Vec<PathBuf>,
 }
 
 impl Tree {
+    /// A volume that is left out as a whole.
+    pub fn left_out() -> Tree {
+        Tree { left_out: vec![String::new()], ..Tree::default() }
+    }
+
     /// Leaves out the `excluded` directories, and what cannot be read. restic reports that.
-    pub fn scan(dir: &Path, excluded: &[PathBuf]) -> Tree {
+    pub fn scan(dir: &Path, excluded: &[PathBuf], earlier: Option<&Tree>) -> Tree {
         let mut tree = Tree::default();
         let mut linked = HashSet::new();
         let mut sparse = Vec::new();
-        let entries = WalkDir::new(dir).into_iter();
-        for entry in entries.filter_entry(|entry| !excluded.iter().any(|dir| dir == entry.path())) {
+        let mut entries = WalkDir::new(dir)
+            .into_iter()
+            .filter_entry(|entry| !excluded.iter().any(|dir| dir == entry.path()));
+        while let Some(entry) = entries.next() {
             let Ok(entry) = entry else { continue };
             let Ok(file) = entry.metadata() else { continue };
+            let relative = entry.path().trim_prefix(dir);
+            let has = |marker: &&str| entry.path().join(marker).symlink_metadata().is_ok();
+            if file.is_dir() && MARKERS.iter().any(has) {
+                if tree.left_out.len() < MAX_LEFT_OUT {
+                    tree.left_out.push(relative.to_string_lossy().into_owned());
+                }
+                entries.skip_current_dir();
+                continue;
+            }
             let mut hasher = DefaultHasher::new();
             (entry.path(), file.dev(), file.ino(), file.len()).hash(&mut hasher);
             (file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()).hash(&mut hasher);
-            // A sum does not depend on the order of a directory's entries.
-            tree.fingerprint = tree.fingerprint.wrapping_add(hasher.finish());
+            let stamp = hasher.finish();
+            tree.stamps.insert(stamp);
+            if file.is_file() && earlier.is_some_and(|earlier| !earlier.stamps.contains(&stamp)) {
+                tree.changed.push(entry.path().to_owned());
+            }
 
             let has_one_name = file.is_dir() || file.nlink() == 1;
             let bytes = file.blocks() * BLOCK_BYTES;
@@ -49,13 +78,25 @@ impl Tree {
             }
             let hole_bytes = file.len().saturating_sub(bytes);
             if has_one_name && file.is_file() && hole_bytes >= MIN_HOLE_BYTES {
-                let path = entry.path().strip_prefix(dir).ok().and_then(Path::to_str);
-                sparse.extend(path.map(|path| (Reverse(hole_bytes), path.to_owned())));
+                sparse.extend(relative.to_str().map(|path| (Reverse(hole_bytes), path.to_owned())));
             }
         }
         sparse.sort_unstable();
         tree.sparse_files = sparse.into_iter().take(MAX_SPARSE_FILES).map(|file| file.1).collect();
         tree
+    }
+
+    /// Makes restic read the changed files again. Setting the access time, as a read does, renews
+    /// the ctime that restic compares.
+    pub fn invalidate_changed(&self) {
+        let times = Timestamps {
+            last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_NOW },
+            last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        };
+        for file in &self.changed {
+            // The file may have been removed.
+            _ = utimensat(CWD, file, &times, AtFlags::SYMLINK_NOFOLLOW);
+        }
     }
 }
 
@@ -73,13 +114,17 @@ mod tests {
         fs::hard_link(path("film"), path("link")).unwrap();
         File::create(path("image")).unwrap().set_len(1 << 30).unwrap();
         fs::create_dir(path("store")).unwrap();
-        let scan = || Tree::scan(dir.path(), &[path("store")]);
+        fs::create_dir(path("cache")).unwrap();
+        fs::write(path("cache/.nobackup"), "").unwrap();
+        let scan = || Tree::scan(dir.path(), &[path("store")], None);
         let before = scan();
         assert!(before.bytes < 2 << 20, "{before:?}");
         assert_eq!(before.sparse_files, ["image"]);
         fs::write(path("store/wal"), "excluded").unwrap();
-        assert_eq!(scan().fingerprint, before.fingerprint);
+        fs::write(path("cache/thumbnail"), "left out").unwrap();
+        assert_eq!(before.left_out, ["cache"]);
+        assert_eq!(scan().stamps, before.stamps);
         fs::rename(path("link"), path("other")).unwrap();
-        assert_ne!(scan().fingerprint, before.fingerprint);
+        assert_ne!(scan().stamps, before.stamps);
     }
 }

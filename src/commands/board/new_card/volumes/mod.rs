@@ -6,7 +6,7 @@
 
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bramble_core::escape::shell_argument;
@@ -18,11 +18,11 @@ use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::Claim;
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
-use crate::board::model::volumes::coverage::Saved;
-use crate::board::model::volumes::fill::{Filler, line_for_empty};
+use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::restic::Restic;
-use crate::board::model::volumes::{PASSWORD, RESTORE, Volumes, claims};
+use crate::board::model::volumes::saved::{Saved, carried_digest};
+use crate::board::model::volumes::{PASSWORD, RESTORE, VolumeSet, Volumes, claims, selection};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Plan, Result, failure};
@@ -34,10 +34,9 @@ pub use plan::VolumeQuery;
 pub struct VolumeRestore {
     /// `None` if the board has no password, so that no step has a copy.
     restic: Option<Restic>,
-    volumes: Volumes,
-    query: VolumeQuery,
-    /// The record of the new card's step, if that remains.
-    awaited: Option<Awaited>,
+    facts: VolumeFacts,
+    /// The path within the named volume that is wanted. It is empty for the whole.
+    part: PathBuf,
     steps: Vec<VolumeStep>,
     has_k3s: bool,
     /// The consequences of a missing disk or link, or of a damaged snapshot, as clauses.
@@ -50,22 +49,26 @@ impl VolumeRestore {
     /// Reads the repository and the volumes, and changes nothing. Fails at the wrong moment, and on
     /// the wrong board.
     pub fn plan(service: &Service, query: VolumeQuery) -> Result<VolumeRestore> {
+        let part = plan::part(query.path.as_deref().unwrap_or_default())?;
         let k3s = Installation::read()?;
         let own = Volumes::of(&k3s, service)?;
         own.check_is_mounted("")?;
         let has_password = Path::new(PASSWORD).exists();
         let restic = has_password.then(|| Restic::new(Repository::of(service)?)).transpose()?;
-        let mut claims = claims::read(service).map_err(|why| {
-            failure(format!("cannot read the store's volumes: {why}"))
-                .hint("see `sudo bramble status`")
-        })?;
+        // After `k3s leave`, the store stays off.
+        let is_running = service.found.is_running();
+        let mut claims = if is_running { read_claims(service)? } else { Vec::new() };
         let volumes = query.member.iter().fold(own.clone(), |own, node| own.of_other_node(node));
         let mut claimed = volumes.claimed(&claims);
         let read = |restic| {
             with_elapsed("Reading the repository", || Catalog::read(restic, &volumes, &claimed))
         };
-        let Catalog { copies, boards, has_unreadable } =
+        let Catalog { mut copies, boards, has_unreadable } =
             restic.as_ref().map(read).transpose()?.unwrap_or_default();
+        copies.retain(|copy| query.member.is_none() || copy.board == volumes.node);
+        if !is_running {
+            claimed = selection::last_claimed(&copies, &volumes);
+        }
 
         // An unreadable PersistentVolume is not deleted, and its last copy tells its directory.
         for SavedCopy { volume, .. } in &copies {
@@ -93,22 +96,31 @@ impl VolumeRestore {
             // Their disk may have been mounted after the store's restore.
             awaited.survivors.extend(with_files.iter().cloned());
         }
-        let facts = VolumeFacts { query, own, claimed, copies, with_files, existing, awaited };
+        let facts = VolumeFacts {
+            query,
+            place: volumes,
+            own,
+            claimed,
+            copies,
+            with_files,
+            existing,
+            awaited,
+        };
         let steps = plan::decide(&facts)?;
+        let has_copy = steps.iter().any(|step| step.refill.is_some() || !step.further.is_empty());
         let has_lost = steps.iter().any(|step| step.action == VolumeAction::Lost);
-        let is_unused = has_password && boards.is_empty();
-        let is_expected =
-            facts.query.member.is_none() && (has_lost || is_unused || facts.awaited.is_some());
-        if facts.copies.is_empty() && !is_expected {
-            return Err(no_copy(has_password, &volumes, &boards));
+        let is_unused = has_password && boards.iter().all(|board| *board == facts.place.node);
+        let is_new_card = facts.awaited.is_some();
+        let is_expected = has_lost || is_unused || is_new_card || facts.query.is_refill;
+        if !has_copy && (facts.query.member.is_some() || !is_expected) {
+            return Err(no_copy(restic.as_ref(), &facts.place, &boards));
         }
         let record = K3sRecord::find(&carried_files(service));
         let mut risks = Vec::from_iter(record.iter().flat_map(missing_places));
         risks.extend(has_unreadable.then(|| {
             "a snapshot is damaged, so a volume may get an earlier copy than its last".to_owned()
         }));
-        let VolumeFacts { query, awaited, .. } = facts;
-        Ok(VolumeRestore { restic, volumes, query, awaited, steps, has_k3s, risks, unreadable })
+        Ok(VolumeRestore { restic, facts, part, steps, has_k3s, risks, unreadable })
     }
 
     pub fn has_repository(&self) -> bool {
@@ -117,37 +129,26 @@ impl VolumeRestore {
 
     /// Each volume's copy, and what happens to it.
     pub fn describe(&self) -> Plan {
-        let Volumes { node, dir, .. } = &self.volumes;
-        let mut plan = Plan::new(format!("Volumes of {node}, in {}:", dir.display()));
-        for VolumeStep { volume, copies, action } in &self.steps {
-            let Some((copy, filler)) = copies.first().zip(self.filler()) else {
-                plan.say(format!(
-                    "- {volume} has no copy{}.",
-                    if self.query.at.is_some() { " that is so old" } else { "" }
-                ));
-                continue;
-            };
-            let text = copy.describe_for_plan();
-            match action {
-                VolumeAction::Fill => plan.say(format!("- Restoring {volume} from {text}.")),
-                VolumeAction::Skip => plan.say(format!(
-                    "- Leaving out the deleted {volume}, which has {text}. To get it: {}",
-                    self.command(Some(&volume.to_string()))
-                )),
-                _ => {
-                    plan.say(format!("- Keeping the files of {volume}, which has {text}."));
-                    plan.say(format!(
-                        "  To get the saved files beside them: {}",
-                        filler.line_for_beside(volume, copy)
-                    ));
-                }
+        let VolumeFacts { place, query, .. } = &self.facts;
+        let mut plan = Plan::new(format!("Volumes of {}, in {}:", place.node, place.dir.display()));
+        for step in &self.steps {
+            plan.say(self.describe_step(step));
+            for dir in step.refill.iter().flat_map(|refill| &refill.copy.left_out) {
+                let what = if dir.is_empty() { "The whole volume" } else { dir };
+                plan.say(format!("  {what} was left out of that copy."));
             }
-            if self.query.name.is_some() {
+            let selectable =
+                |copy: &SavedCopy| format!("  --at can also select {}.", copy.describe());
+            let other = |copy: &SavedCopy| {
+                let source = format!("{} on {}", copy.volume.name, copy.board);
+                format!("  Another volume of that claim, {source}, has {}.", copy.describe())
+            };
+            if query.name.is_some() {
                 plan.lines.extend(
-                    copies[1..]
-                        .iter()
-                        .map(|copy| format!("  --at can also select {}.", copy.describe())),
+                    step.further.iter().map(selectable).chain(step.others.iter().map(other)),
                 );
+            } else if step.action != VolumeAction::Skip {
+                plan.lines.extend(step.others.first().map(other));
             }
         }
         if self.steps.is_empty() {
@@ -156,11 +157,36 @@ impl VolumeRestore {
         Plan { risks: self.risks.clone(), ..plan }
     }
 
+    fn describe_step(&self, VolumeStep { volume, refill, action, .. }: &VolumeStep) -> String {
+        let Some((refill, filler)) = refill.as_ref().zip(self.filler()) else {
+            let which = if self.facts.query.at.is_some() { " that --at selects" } else { "" };
+            return format!("- {volume} has no copy{which}.");
+        };
+        let copy = refill.copy.describe();
+        match action {
+            VolumeAction::Fill => format!("- Restoring {volume} from {copy}."),
+            VolumeAction::Beside => {
+                let place =
+                    PathBuf::from_iter(filler.place_beside(refill).join(&self.part).components());
+                format!(
+                    "- Keeping the files of {volume}, and restoring {} from {copy}.",
+                    place.display()
+                )
+            }
+            // A later claim may have the same name.
+            VolumeAction::Skip => format!(
+                "- Leaving out {volume}, whose PersistentVolume is not in the store. It has {copy}. To get it: {}",
+                self.command(volume.persistent_volume.as_deref())
+            ),
+            _ => format!("- Keeping the files of {volume}, which has {copy}."),
+        }
+    }
+
     /// Reads the whole repository. Fails if it is damaged, or if a claimed volume could not return.
     pub fn verify(&self) -> Result<()> {
         let mut errors = Vec::from_iter(self.lost().into_iter().chain(self.unknown()));
         let is_unsaved = |step: &&VolumeStep| {
-            step.copies.is_empty() && self.volumes.has_files(&step.volume.name)
+            step.refill.is_none() && self.facts.place.has_files(&step.volume.name)
         };
         let unsaved = Vec::from_iter(
             self.steps.iter().filter(is_unsaved).map(|step| step.volume.to_string()),
@@ -181,53 +207,61 @@ impl VolumeRestore {
     /// The error for the unreadable PersistentVolumes, unless the query names one volume.
     fn unknown(&self) -> Option<CommandError> {
         let why = self.unreadable.as_ref()?;
-        self.query.name.is_none().then(|| failure(format!("{why}, so a volume may lack its files")))
+        self.facts
+            .query
+            .name
+            .is_none()
+            .then(|| failure(format!("{why}, so a volume may lack its files")))
     }
 
     /// Fills the volumes. Each that is left without some of its files makes the command fail.
     pub fn run(self, agreement: Agreement<'_>) -> Result<()> {
+        let query = &self.facts.query;
         let mut filled = 0;
         let mut is_done = self.with(VolumeAction::KeepInDoubt).next().is_none();
-        for (step, filler) in
-            self.with(VolumeAction::Fill).filter_map(|step| Some((step, self.filler()?)))
-        {
-            match filler.fill(&step.volume, &Vec::from_iter(&step.copies)) {
+        if let Some(planned) = &self.facts.awaited {
+            Awaited::update(|record| record.survivors.extend(planned.survivors.iter().cloned()))?;
+        }
+        for step in self.with(VolumeAction::Fill).chain(self.with(VolumeAction::Beside)) {
+            let Some((refill, filler)) = step.refill.as_ref().zip(self.filler()) else { continue };
+            let is_fill = step.action == VolumeAction::Fill;
+            match if is_fill { filler.fill(refill) } else { self.restore_beside(&filler, refill) } {
                 Ok(shortfalls) => {
-                    shortfalls.into_iter().for_each(|error| agreement.leave_undone(error))
+                    filled += usize::from(is_fill);
+                    for error in shortfalls {
+                        agreement.leave_undone(error);
+                    }
                 }
                 Err(error) => {
-                    let remedy = format!(
-                        "Correct that, and run: {}",
-                        self.command(self.query.name.as_deref())
-                    );
+                    let remedy =
+                        format!("Correct that, and run: {}", self.command(query.name.as_deref()));
                     agreement.leave_undone(
                         error.within(&format!("cannot restore {}:", step.volume)).remedy(remedy),
                     );
                     is_done = false;
-                    continue;
                 }
             }
-            filled += 1;
-            if let Some(planned) = &self.awaited {
-                Awaited::update(|record| {
-                    record.survivors.extend(planned.survivors.iter().cloned());
-                    record.filled.insert(step.volume.name.clone());
-                })?;
-            }
         }
-        println_lossy!("Restored {}.", counted(filled, "volume"));
+        if self.with(VolumeAction::Beside).next().is_none() {
+            println_lossy!("Restored {}.", counted(filled, "volume"));
+        }
         if self.has_k3s && filled > 0 {
             println_lossy!(
                 "Restart the pods that use them, because a running pod still sees its empty directory."
             );
         }
-        if self.query.member.is_some() && filled > 0 {
+        if query.member.is_some() && filled > 0 {
             println_lossy!(
                 "Their claims must now move to this board: see \"Move a volume\" in the manual."
             );
         }
-        if self.awaited.is_some() && self.query.name.is_none() && self.query.member.is_none() {
-            self.record_saved()?;
+        let is_of_all = query.name.is_none() && query.member.is_none() && !query.is_refill;
+        if let Some(awaited) = &self.facts.awaited
+            && is_of_all
+        {
+            if !awaited.is_limited {
+                self.record_saved()?;
+            }
             if is_done {
                 Awaited::end()?;
             }
@@ -244,8 +278,18 @@ impl VolumeRestore {
         Ok(())
     }
 
+    fn restore_beside(&self, filler: &Filler<'_>, refill: &Refill) -> Result<Vec<CommandError>> {
+        let place = filler.place_beside(refill);
+        let shortfalls = filler.restore(refill, &self.part, &place)?;
+        println_escaped!(
+            "The saved files are in {}, which no backup saves. Delete it once you have what you need.",
+            place.display()
+        );
+        Ok(shortfalls)
+    }
+
     fn filler(&self) -> Option<Filler<'_>> {
-        Some(Filler { restic: self.restic.as_ref()?, volumes: &self.volumes })
+        Some(Filler { restic: self.restic.as_ref()?, volumes: &self.facts.place })
     }
 
     fn with(&self, action: VolumeAction) -> impl Iterator<Item = &VolumeStep> {
@@ -261,21 +305,33 @@ impl VolumeRestore {
     /// This command, for the volume `name` or for all.
     fn command(&self, name: Option<&str>) -> String {
         let mut words = vec![RESTORE.to_owned()];
-        words.extend(name.map(shell_argument));
+        words.extend(name.into_iter().chain(self.facts.query.path.as_deref()).map(shell_argument));
         words.extend(
-            self.query.member.iter().map(|node| format!("--member {}", shell_argument(node))),
+            self.facts.query.member.iter().map(|node| format!("--member {}", shell_argument(node))),
         );
-        words.extend(self.query.at.map(|at| format!("--at {at}")));
+        words.extend(self.facts.query.at.map(|at| format!("--at {at}")));
         words.join(" ")
     }
 
     /// Tells the status of a new card what the repository has.
     fn record_saved(&self) -> Result<()> {
         let Some(restic) = &self.restic else { return Ok(()) };
-        let settled = self.with(VolumeAction::Fill).chain(self.with(VolumeAction::Keep));
-        let newest = settled.filter_map(|step| Some((&*step.volume.name, step.copies.first()?)));
-        let whole = BTreeMap::from_iter(newest.filter(|(_, copy)| copy.is_whole()));
-        Saved::record(&whole, false, &self.volumes, &restic.repository)
+        let known = VolumeSet::from_iter(
+            self.steps
+                .iter()
+                .filter(|step| step.action != VolumeAction::Skip)
+                .map(|step| (step.volume.name.clone(), step.volume.clone())),
+        );
+        // The backup that this card was restored from has brought the repository's settings.
+        let carried = carried_digest(&Service::inspect()?);
+        Saved::record(
+            &self.facts.copies,
+            &known,
+            &self.facts.place,
+            &restic.repository,
+            false,
+            carried,
+        )
     }
 
     fn in_doubt(&self) -> Option<CommandError> {
@@ -291,28 +347,63 @@ impl VolumeRestore {
 
     fn lost(&self) -> Option<CommandError> {
         let names = self.list(VolumeAction::Lost)?;
-        let lines =
-            self.with(VolumeAction::Lost).map(|step| line_for_empty(&self.volumes, &step.volume));
+        let lines = self
+            .with(VolumeAction::Lost)
+            .map(|step| line_for_empty(&self.facts.place, &step.volume));
+        let has_more = |step: &VolumeStep| !step.further.is_empty() || !step.others.is_empty();
+        let (lack, choice) = if self.with(VolumeAction::Lost).any(has_more) {
+            (
+                "no copy fits",
+                format!("To take another copy of a claim, run `{RESTORE} CLAIM --at NUMBER`. "),
+            )
+        } else {
+            ("there is no copy of", String::new())
+        };
+        let cause = format!("{lack} {names}, and Pods cannot start without a volume's directory");
+        let lines = Vec::from_iter(lines).join(" && ");
         Some(
-            failure(format!(
-                "there is no copy of {names}, and Pods cannot start without a volume's directory"
-            ))
-            .remedy(format!(
-                "To let them start with no files, run: {}",
-                Vec::from_iter(lines).join(" && ")
-            )),
+            failure(cause).remedy(format!("{choice}To let them start with no files, run: {lines}")),
         )
     }
 
     /// The error if the owner has asked for one volume or an earlier time, and a volume stays as it is.
     fn unfilled(&self) -> Option<CommandError> {
-        if self.query.name.is_none() && self.query.at.is_none() {
+        if self.facts.query.name.is_none() && self.facts.query.at.is_none() {
             return None;
         }
         let names = self.list(VolumeAction::Keep)?;
-        Some(failure(format!("nothing is restored to {names}, because a restore needs a copy, and overwrites no file"))
-            .remedy("To replace a volume's files, stop its application, move its directory away, and repeat this"))
+        let remedy = format!(
+            "To list a claim's copies, run `{RESTORE} CLAIM --dry-run`. Without that flag, it puts one beside the volume"
+        );
+        Some(failure(format!("nothing is restored to {names}, because a restore needs a copy, and overwrites no file")).remedy(remedy))
     }
+}
+
+fn read_claims(service: &Service) -> Result<Vec<Claim>> {
+    claims::read(service).map_err(|why| {
+        failure(format!("cannot read the store's volumes: {why}")).hint("see `sudo bramble status`")
+    })
+}
+
+/// Fills the volumes after the store's restore. On a card that is not new, that concerns only the
+/// claimed ones, and the repository is opened only if one of them is missing or empty.
+pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
+    if !Path::new(PASSWORD).exists() {
+        return Ok(());
+    }
+    let service = Service::inspect()?;
+    if !is_new_card {
+        let volumes = Volumes::of(&Installation::read()?, &service)?;
+        let claims = read_claims(&service)?;
+        let have_files = volumes.claimed(&claims).keys().all(|name| volumes.has_files(name));
+        if have_files && claims::check_are_readable(&claims).is_ok() {
+            return Ok(());
+        }
+    }
+    let query = VolumeQuery { is_refill: !is_new_card, ..VolumeQuery::default() };
+    let restore = VolumeRestore::plan(&service, query)?;
+    restore.describe().print();
+    restore.run(agreement)
 }
 
 /// Makes a new card's command fail if claimed volumes are missing that have no backup.
@@ -340,12 +431,13 @@ pub fn missing_places(record: &K3sRecord) -> Vec<String> {
     places.map(risk).collect()
 }
 
-fn no_copy(has_password: bool, volumes: &Volumes, boards: &BTreeSet<String>) -> CommandError {
-    if !has_password {
+fn no_copy(restic: Option<&Restic>, volumes: &Volumes, boards: &BTreeSet<String>) -> CommandError {
+    let Some(restic) = restic else {
         return failure(format!("this board has no {PASSWORD}, so it knows no backup of volumes"))
             .remedy("On a new card, restore the store first, which brings that file back");
-    }
-    let error = failure(format!("the repository has no copy of the volumes of {}", volumes.node));
+    };
+    let place = restic.repository.label();
+    let error = failure(format!("{place} has no copy of the volumes of {}", volumes.node));
     match &Vec::from_iter(boards.iter().map(String::as_str))[..] {
         [] => error,
         names => error.remedy(format!(

@@ -1,28 +1,34 @@
 //! Decides which volumes a restore fills, and from which copies. This module does no I/O.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use bramble_core::backup::At;
 
 use crate::board::model::volumes::awaited::Awaited;
-use crate::board::model::volumes::copies::SavedCopy;
-use crate::board::model::volumes::{Volume, VolumeSet, selection};
+use crate::board::model::volumes::copies::{SavedCopy, is_below};
+use crate::board::model::volumes::fill::Refill;
+use crate::board::model::volumes::{Volume, VolumeSet, Volumes, selection};
 use crate::terminal::{Result, failure};
 
 /// The arguments of `restore --volumes`.
 #[derive(Clone, Default)]
 pub struct VolumeQuery {
-    /// A claim, or a directory that has none.
+    /// A claim, a PersistentVolume, or a directory that has neither.
     pub name: Option<String>,
+    /// The one file or directory of that volume that is wanted.
+    pub path: Option<String>,
     pub at: Option<At>,
     /// The board whose copies to take.
     pub member: Option<String>,
+    /// Whether it asks only for the claimed volumes that are missing or empty, as after a rewind.
+    pub is_refill: bool,
 }
 
 impl VolumeQuery {
     /// Whether it asks for the last state of all of this board's volumes.
     pub fn is_plain(&self) -> bool {
-        self.name.is_none() && self.at.is_none() && self.member.is_none()
+        self.name.is_none() && self.at.is_none() && self.member.is_none() && !self.is_refill
     }
 }
 
@@ -30,41 +36,47 @@ impl VolumeQuery {
 #[derive(Default)]
 pub struct VolumeFacts {
     pub query: VolumeQuery,
+    /// The board whose volumes are restored.
+    pub place: Volumes,
     /// The volumes that the store has on this board.
     pub own: VolumeSet,
-    /// Those that it has on the board of the `copies`.
+    /// Those that it has on that board.
     pub claimed: VolumeSet,
     /// From the newest.
     pub copies: Vec<SavedCopy>,
     /// The names of the volumes that have files here, and of those whose directories exist.
     pub with_files: BTreeSet<String>,
     pub existing: BTreeSet<String>,
-    /// The record of the new card's step, if that remains.
     pub awaited: Option<Awaited>,
 }
 
 /// The planned action for one volume.
 pub struct VolumeStep {
     pub volume: Volume,
-    /// In the order in which to try them.
-    pub copies: Vec<SavedCopy>,
+    /// Its copy, if it has one.
+    pub refill: Option<Refill>,
+    /// Its further copies, and those of its claim that do not fit it.
+    pub further: Vec<SavedCopy>,
+    pub others: Vec<SavedCopy>,
     pub action: VolumeAction,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VolumeAction {
     Fill,
+    /// The copy, or one path of it, goes beside the volume.
+    Beside,
     /// The volume has its own files, or is an empty directory without a copy.
     Keep,
     /// The volume has files, but an application may have written them into an empty volume.
     KeepInDoubt,
     /// The volume is claimed, but has neither a directory nor a copy.
     Lost,
-    /// The volume's claim is gone, so it returns only by its name.
+    /// The store lacks the volume's PersistentVolume, so it returns only by its name.
     Skip,
 }
 
-/// The steps in their order. Fails if the query names no volume, or an ambiguous time.
+/// The steps in their order. Fails if the query names no volume, or is ambiguous.
 pub fn decide(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
     let mut steps = match &facts.query.name {
         Some(name) => vec![named(facts, name)?],
@@ -72,72 +84,104 @@ pub fn decide(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
     };
     // A large volume takes no space from a small one, and no volume's parent is created for another.
     steps.sort_by_key(|step| {
-        (step.volume.name.matches('/').count(), step.copies.first().map(|copy| copy.bytes))
+        (
+            step.volume.name.matches('/').count(),
+            step.refill.as_ref().map(|refill| refill.copy.bytes),
+        )
     });
     Ok(steps)
 }
 
-/// A claim that was created again gets the files of its earlier volumes too.
+/// The `path` of a query, relative to its volume.
+pub fn part(path: &str) -> Result<PathBuf> {
+    let relative = path.trim_prefix("./").trim_start_matches('/');
+    if !is_below(relative) {
+        return Err(failure(format!("{path} is no path within a volume")));
+    }
+    Ok(relative.into())
+}
+
+/// A claim's name means its present volume, or else the last one that was saved.
 fn named(facts: &VolumeFacts, name: &str) -> Result<VolumeStep> {
-    let is_named = |volume: &&Volume| volume.claim.as_deref() == Some(name) || volume.name == name;
-    let saved = facts.copies.iter().map(|copy| &copy.volume);
-    let Some(volume) = facts.own.values().chain(facts.claimed.values()).chain(saved).find(is_named)
-    else {
+    let is_named = |volume: &&Volume| {
+        let names = [volume.claim.as_ref(), volume.persistent_volume.as_ref(), Some(&volume.name)];
+        names.into_iter().flatten().any(|known| known == name)
+    };
+    let stored = facts.own.values().chain(facts.claimed.values()).filter(is_named);
+    let saved = facts.copies.iter().filter(|copy| copy.board == facts.place.node);
+    let volume = stored.min_by_key(|volume| volume.is_released);
+    let Some(volume) = volume.or_else(|| saved.map(|copy| &copy.volume).find(is_named)) else {
         return Err(failure(format!("{name} is no volume of this board, and has no copy"))
             .remedy("To list them, leave the name out. For those of another board, add --member"));
     };
-    let is_related = |copy: &&SavedCopy| copy.volume.name == volume.name || is_named(&&copy.volume);
-    step(facts, volume, facts.copies.iter().filter(is_related).collect())
+    let mut step = step(facts, volume)?;
+    let has_lost_dir = facts.own.get(&volume.name).is_some_and(|present| present != volume);
+    let is_beside = step.action != VolumeAction::Fill || has_lost_dir || facts.query.path.is_some();
+    if is_beside && step.refill.is_some() {
+        step.action = VolumeAction::Beside;
+    }
+    Ok(step)
 }
 
 fn all(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
     let mut wanted = facts.claimed.clone();
-    let last_run =
-        facts.copies.iter().find(|copy| copy.is_whole()).map_or(i64::MIN, |copy| copy.run.sequence);
-    let mut skipped = Vec::new();
-    for (name, series) in selection::series(&facts.copies) {
-        let newest = series[0].copies[0];
-        match facts.own.get(name) {
-            _ if wanted.contains_key(name) => {}
-            Some(moved) => _ = wanted.insert(name.to_owned(), moved.clone()),
-            None if newest.volume.claim.is_none() && newest.run.sequence >= last_run => {
-                wanted.insert(name.to_owned(), newest.volume.clone());
-            }
-            None if facts.existing.contains(name) => {}
-            None => skipped.push(VolumeStep {
-                volume: newest.volume.clone(),
-                copies: vec![newest.clone()],
-                action: VolumeAction::Skip,
-            }),
+    if facts.query.is_refill {
+        wanted.retain(|name, _| !facts.with_files.contains(name));
+        return wanted.values().map(|volume| step(facts, volume)).collect();
+    }
+    // These may have moved here from the board that --member names.
+    let has_copy =
+        |volume: &Volume| !selection::fitting(&facts.copies, volume, &facts.place).is_empty();
+    wanted.extend(facts.own.clone().into_iter().filter(|(_, volume)| has_copy(volume)));
+    let mut steps = Vec::new();
+    for group in selection::remaining(&facts.copies, &wanted, &facts.place) {
+        let volume = &group[0].volume;
+        if volume.claim.is_none() {
+            wanted.entry(volume.name.clone()).or_insert_with(|| volume.clone());
+        } else if wanted.contains_key(&volume.name) || !facts.existing.contains(&volume.name) {
+            let step = step(facts, volume)?;
+            steps.extend(
+                step.refill.is_some().then_some(VolumeStep { action: VolumeAction::Skip, ..step }),
+            );
         }
     }
-    let steps = wanted
-        .values()
-        .map(|volume| step(facts, volume, selection::own_copies(&facts.copies, volume)));
-    steps.chain(skipped.into_iter().map(Ok)).collect()
+    for volume in wanted.values() {
+        steps.push(step(facts, volume)?);
+    }
+    Ok(steps)
 }
 
-fn step(facts: &VolumeFacts, volume: &Volume, mut copies: Vec<&SavedCopy>) -> Result<VolumeStep> {
-    if let Some(at) = facts.query.at {
-        copies = selection::until(&copies, at)?;
-    }
-    let name = &volume.name;
-    let is_awaited = facts.awaited.as_ref().is_some_and(|record| !record.has_own_files(name))
-        && copies.iter().any(|copy| copy.is_whole());
-    let action = match (facts.with_files.contains(name), copies.is_empty()) {
-        (true, _) if is_awaited => VolumeAction::KeepInDoubt,
-        (true, _) => VolumeAction::Keep,
-        (false, false) => VolumeAction::Fill,
-        (false, true) if facts.existing.contains(name) => VolumeAction::Keep,
-        (false, true) => VolumeAction::Lost,
+fn step(facts: &VolumeFacts, volume: &Volume) -> Result<VolumeStep> {
+    let mut further = selection::fitting(&facts.copies, volume, &facts.place);
+    let mut others = selection::others_of_claim(&facts.copies, volume, &further);
+    let copy = match facts.query.at {
+        None => selection::newest(&further),
+        Some(at) if facts.query.name.is_some() => selection::named(&further, &others, at)?,
+        Some(at) => selection::named(&further, &[], at)?,
     };
-    let copies = selection::by_preference(copies).into_iter().cloned().collect();
-    Ok(VolumeStep { volume: volume.clone(), copies, action })
+    let refill = copy.map(|copy| Refill::new(volume, copy, &further));
+    let name = &volume.name;
+    let is_awaited = facts.awaited.as_ref().is_some_and(|record| !record.has_own_files(name));
+    let action = match (facts.with_files.contains(name), copy) {
+        (true, Some(_)) if is_awaited => VolumeAction::KeepInDoubt,
+        (true, _) => VolumeAction::Keep,
+        (false, Some(_)) => VolumeAction::Fill,
+        (false, None) if facts.existing.contains(name) => VolumeAction::Keep,
+        (false, None) => VolumeAction::Lost,
+    };
+    // A run may have taken several passes, of which the first in the list is the best.
+    for list in [&mut further, &mut others] {
+        list.dedup_by_key(|other| (other.run.sequence, &other.path));
+        list.retain(|other| Some(*other) != copy);
+    }
+    let further = further.into_iter().cloned().collect();
+    let others = others.into_iter().cloned().collect();
+    Ok(VolumeStep { volume: volume.clone(), refill, further, others, action })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::VolumeAction::{Fill, Keep, KeepInDoubt, Lost, Skip};
+    use super::VolumeAction::{Beside, Fill, Keep, KeepInDoubt, Lost, Skip};
     use super::*;
     use crate::board::model::volumes::selection::tests::copy;
 
@@ -146,6 +190,7 @@ mod tests {
             name: name.into(),
             persistent_volume: Some(name.into()),
             claim: Some(claim.into()),
+            ..Volume::default()
         }
     }
 
@@ -186,7 +231,7 @@ mod tests {
             ("by-hand", Fill),
             ("new", Lost),
             ("old", Skip),
-            ("removed", Skip),
+            ("removed", Fill),
             ("used", Keep),
         ];
         assert_eq!(actions(&facts()), expected.map(|(name, action)| (name.to_owned(), action)));
@@ -197,17 +242,30 @@ mod tests {
     #[test]
     fn name_and_number_select_one_copy() {
         let select = |name: &str, at: Option<i64>| {
-            let query =
-                VolumeQuery { name: Some(name.into()), at: at.map(At::Revision), member: None };
-            let step = decide(&VolumeFacts { query, ..facts() }).ok()?.remove(0);
-            Some(format!(
-                "{} from {} {}",
-                step.volume.name, step.copies[0].volume.name, step.copies[0].id
-            ))
+            let at = at.map(At::Revision);
+            let query = VolumeQuery { name: Some(name.into()), at, ..VolumeQuery::default() };
+            let mut facts = VolumeFacts { query, ..facts() };
+            let released = Volume { is_released: true, ..claimed("0", "shop/a") };
+            facts.own.insert("0".into(), released);
+            let step = decide(&facts).ok()?.remove(0);
+            let copy =
+                step.refill.map(|Refill { copy, .. }| format!("{} {}", copy.volume.name, copy.id));
+            Some((step.volume.name, copy.unwrap_or_default(), step.action))
         };
-        assert_eq!(select("shop/a", Some(1)).unwrap(), "a from a 1");
-        assert_eq!(select("shop/again", None).unwrap(), "new from old 2");
-        assert_eq!(select("removed", None).unwrap(), "removed from removed 1");
+        for (name, at, volume, copy, action) in [
+            ("shop/a", Some(1), "a", "a 1", Fill),
+            ("shop/a", Some(3), "a", "", Lost),
+            ("shop/again", None, "new", "", Lost),
+            ("shop/again", Some(2), "new", "old 2", Fill),
+            ("old", None, "old", "old 2", Fill),
+            ("shop/used", None, "used", "used 2", Beside),
+        ] {
+            assert_eq!(
+                select(name, at),
+                Some((volume.into(), copy.into(), action)),
+                "{name} {at:?}"
+            );
+        }
         assert_eq!(select("shop/typo", None), None);
     }
 }

@@ -131,17 +131,15 @@ fn ended(health: &Health) -> Option<Finding> {
 /// These are notes, because the owner may protect the volumes in another way.
 pub fn volumes(health: &Health) -> Vec<Finding> {
     let Some(report) = health.figures.volumes() else { return Vec::new() };
-    let reasons = Vec::from_iter(report.unsaved.iter().map(|volume| volume.reason));
-    let count = reasons.iter().filter(|reason| **reason != UnsavedReason::OtherBoard).count();
+    let expected = [UnsavedReason::OtherBoard, UnsavedReason::LeftOut];
+    let count = report.unsaved.iter().filter(|volume| !expected.contains(&volume.reason)).count();
     let mut findings = Vec::new();
     if count > 0 {
         let message = format!(
             "This board has no current copy of {}. The line `volumes` says why.",
             counted(count, "volume")
         );
-        let command = "sudo apt install restic && sudo systemctl enable --now bramble-volumes.timer bramble-volumes.service";
-        let command = reasons.contains(&UnsavedReason::TimerOff).then(|| command.to_owned());
-        findings.push(Finding::new("volumes-unsaved", Note, message).run(command));
+        findings.push(Finding::new("volumes-unsaved", Note, message));
     }
     if report.shares_disk {
         let message = "The volumes' copies would be lost with their own disk: name another repository in /etc/rancher/k3s/restic.env.";

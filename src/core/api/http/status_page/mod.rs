@@ -165,6 +165,9 @@ impl MemberStatus {
                 if names.contains(&"") { counted(names.len(), "volume") } else { names.join(", ") };
             summary += &format!("; not {names} ({explanation})");
         }
+        if !report.left_out.is_empty() {
+            summary += &format!("; without {}", report.left_out.join(", "));
+        }
         Some(("volumes", summary))
     }
 
