@@ -305,6 +305,14 @@ fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
     );
     site.prints(UNDO, &["Nothing is left"]);
 
+    // The provisioner has begun, so the policy Retain comes too late.
+    let mut retained = persistent_volume("data", DIR, &site.ok("hostname").trim().to_lowercase());
+    retained["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
+    site.ok(&format!("bramble put {VOLUME} '{retained}'; {delete}; {UNDO}; cmp k3s {PHOTO}"));
+    assert_eq!(existing(), [true; 3]);
+    let helper = "bramble put /registry/pods/kube-system/helper-pod-delete-data {}";
+    site.run(&format!("bramble del {CLAIM}; {helper}; {UNDO}")).failure(1, "restore --volumes");
+
     // The member's name is that of the volume's node, but this k3s has another.
     let elsewhere = persistent_volume("data", DIR, "board");
     let output = site.run(&format!("bramble put {VOLUME} '{elsewhere}'; {delete}; {UNDO}"));

@@ -418,7 +418,7 @@ impl<'a, 'c> Admission<'a, 'c> {
         {
             return Err(format!(
                 "{name} is about to be deleted with its files. {}, and repeat this",
-                advice_to_retain(&name)
+                advice_to_retain(self.cluster, &name)
             ));
         }
         needs.push((self.known(&name)?, Need::Foundation));
@@ -469,7 +469,10 @@ pub fn volume_of(claim: &Value) -> Option<Name> {
 }
 
 /// A sentence, without its full stop, for a volume whose files may still exist.
-pub fn advice_to_retain(volume: &Name) -> String {
+pub fn advice_to_retain(cluster: &Cluster<'_>, volume: &Name) -> String {
+    if super::files::has_deletion_begun(cluster, volume) {
+        return "Its provisioner has begun, so let that finish".to_owned();
+    }
     let patch = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
     format!(
         "To keep what is left, run `kubectl patch pv {} -p '{patch}'` now",

@@ -1,8 +1,9 @@
-//! Decides how a PersistentVolume returns that the provisioner has deleted with its files.
+//! Decides how a claim's PersistentVolume returns with its files. Whatever its reclaim policy, its
+//! directory tells whether those are gone.
 //!
 //! The directory is filled first (`refill.rs`), and only then do the volume, its claim and their workloads return.
 //! Nothing else is recorded, so a later run, also on another board, continues from the store and the
-//! directory. The volume returns with the policy Retain, or the provisioner could delete it again
+//! directory. A deleted volume returns with the policy Retain, or the provisioner could delete it again
 //! before its claim is back. It gets its own policy last.
 
 use std::collections::BTreeMap;
@@ -48,6 +49,23 @@ pub fn reclaimed<'c>(cluster: &'c Cluster<'_>, claim: &Value) -> Option<(&'c Nam
     let volume = cluster.object(last.name, last.last());
     let is_own = text(&volume["spec"]["claimRef"]["uid"]) == uid(claim);
     (last.gone_by.is_some() && is_own && is_reclaimed(&volume)).then(|| (last.name, last.last()))
+}
+
+/// The volume of `claim`, if its policy keeps its files. They may be gone nevertheless, because the
+/// provisioner does not read the policy again once it has begun.
+pub fn retained<'c>(cluster: &'c Cluster<'_>, claim: &Value) -> Option<&'c Name> {
+    let last = cluster.past.versions.generations(&volume_of(claim)?).last()?;
+    let volume = cluster.object(last.name, last.last());
+    let holder = text(&volume["spec"]["claimRef"]["uid"]);
+    ((holder.is_empty() || holder == uid(claim)) && !is_reclaimed(&volume)).then_some(last.name)
+}
+
+/// Whether k3s's provisioner has started the Pod that deletes the files of the present `volume`.
+pub fn has_deletion_begun(cluster: &Cluster<'_>, volume: &Name) -> bool {
+    let helper = Name::new("pods", "kube-system", &format!("helper-pod-delete-{}", volume.name));
+    let versions = &cluster.past.versions;
+    let both = versions.last_put(&helper).zip(versions.current(volume));
+    both.is_some_and(|(helper, volume)| helper.created > volume.created)
 }
 
 /// The deleted volume `name`, as it returns.

@@ -67,7 +67,7 @@ use bramble_core::backup::At;
 use bramble_core::go::format_bytes;
 use bramble_core::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 
-use super::names::{Name, VOLUMES, enumerate};
+use super::names::{CLAIMS, Name, enumerate};
 use super::past::{Past, Scope};
 use super::server::Server;
 use super::source::Source;
@@ -203,7 +203,7 @@ impl UndoCommand<'_> {
         if plan.spared.is_empty() {
             return Ok(());
         }
-        print_lines("", report::endangered_volumes(&plan));
+        print_lines("", report::endangered_volumes(&self.cluster, &plan));
         println_escaped!(
             "The provisioner may be among the deleted workloads. If you answer no, they return only once no such volume is left."
         );
@@ -214,14 +214,12 @@ impl UndoCommand<'_> {
         self.catch_up()
     }
 
-    /// Finds the copies of the deleted volumes that are not examined yet. Returns all deleted ones.
+    /// Examines the directories of the returning claims' volumes, once each. Returns all those volumes.
     fn examine_files(&mut self, mistake: &mut Mistake) -> Result<Vec<Name>> {
-        // A plan is expensive, and most undos involve no deleted volume.
+        // A plan is expensive, and most undos involve no deleted claim.
         let versions = &self.cluster.past.versions;
-        if versions
-            .names_from(Name::cluster_wide(VOLUMES, ""))
-            .all(|name| self.cluster.exists(name))
-        {
+        let mut claims = versions.names_from(Name::cluster_wide(CLAIMS, ""));
+        if claims.all(|name| self.cluster.exists(name)) {
             return Ok(Vec::new());
         }
         let reclaimed = plan(&self.cluster, mistake)?.reclaimed;

@@ -18,9 +18,11 @@ use super::super::names::{CLAIMS, Name, enumerate};
 use super::admission::volume_of;
 use super::cluster::Cluster;
 use super::controllers::ControllerRestart;
+use super::files::has_deletion_begun;
 use super::mistakes::Mistake;
 use super::plan::UndoPlan;
 use super::report;
+use crate::board::model::volumes::RESTORE;
 use crate::terminal::{Result, failure, print_lines};
 
 /// The record of one run.
@@ -119,17 +121,18 @@ impl UndoOutcome {
             ));
         }
         let claims = self.written.iter().filter(|name| name.resource == CLAIMS);
-        let retained = Vec::from_iter(
-            claims.filter_map(|claim| self.prepared.get(&volume_of(&cluster.current(claim)?)?)),
-        );
+        let mut retained =
+            Vec::from_iter(claims.filter_map(|claim| volume_of(&cluster.current(claim)?)));
+        retained
+            .retain(|volume| self.prepared.contains(volume) || has_deletion_begun(cluster, volume));
         if !retained.is_empty() {
             let cause = format!(
                 "a provisioner may have begun to delete the files of {}",
-                enumerate(&retained)
+                enumerate(&Vec::from_iter(&retained))
             );
-            return Err(
-                failure(cause).remedy("Check them, and copy any missing ones from your own backup")
-            );
+            return Err(failure(cause).remedy(format!(
+                "Check them. `{RESTORE} NAMESPACE/CLAIM` puts any saved ones beside them"
+            )));
         }
         Ok(())
     }

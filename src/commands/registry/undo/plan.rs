@@ -392,11 +392,19 @@ impl<'c> UndoPlan<'c> {
                 owners.extend(claim.owner_uids.iter().map(|uid| (uid, refusal.clone())));
                 continue;
             }
-            let Some((volume, put)) = files::reclaimed(cluster, &intact(claim)) else { continue };
+            let reclaimed = files::reclaimed(cluster, &intact(claim));
+            let retained = || files::retained(cluster, &intact(claim));
+            let Some(volume) = reclaimed.map(|(volume, _)| volume).or_else(retained) else {
+                continue;
+            };
             self.reclaimed.push(volume);
-            let candidate = match mistake.files.get(volume).cloned().unwrap_or(Files::Pending) {
+            let unexamined = if reclaimed.is_some() { Files::Pending } else { Files::Ready };
+            let candidate = match mistake.files.get(volume).cloned().unwrap_or(unexamined) {
                 Files::Lost => continue,
-                Files::Ready => files::revived(cluster, volume, put),
+                Files::Ready => match reclaimed {
+                    Some((_, put)) => files::revived(cluster, volume, put),
+                    None => continue,
+                },
                 Files::Pending => Err("the files of a volume are not back yet".to_owned()),
                 Files::Withheld(refusal) => Err(refusal),
             };

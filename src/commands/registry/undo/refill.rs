@@ -1,10 +1,11 @@
-//! Finds the copies of deleted volumes, and restores their files with the code of `restore`.
+//! Finds the copies of the volumes that lack their files, and restores their files with the code of `restore`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use bramble_core::escape::shell_word;
 
+use super::super::lifecycle::is_reclaimed;
 use super::super::names::Name;
 use super::cluster::Cluster;
 use super::files::{FileStates, Files};
@@ -29,7 +30,7 @@ pub struct Refills {
 }
 
 impl Refills {
-    /// Adds the deleted `volumes` to the `states`. `members` are the names of the store's members, and
+    /// Adds the `volumes` to the `states`. `members` are the names of the store's members, and
     /// `command` repeats the undo.
     pub fn examine(
         &mut self,
@@ -43,10 +44,13 @@ impl Refills {
             .and_then(|service| Ok((Volumes::of(&Installation::read()?, &service)?, service)));
         let mut here = BTreeMap::new();
         for &name in volumes {
-            let stored = cluster.last_known(name).unwrap_or_default().to_string();
+            let object = cluster.last_known(name).unwrap_or_default();
+            let stored = object.to_string();
             let claim = claims::parse(name.name.as_bytes(), stored.as_bytes()).unwrap_or_default();
             match board.as_ref().ok().and_then(|(volumes, _)| claim.volume(volumes)) {
                 Some(volume) => _ = here.insert(name, volume),
+                // This board cannot see the directory, and nothing says that it is empty.
+                None if !is_reclaimed(&object) => _ = states.insert(name.clone(), Files::Ready),
                 None => {
                     _ = states.insert(
                         name.clone(),
@@ -101,7 +105,7 @@ impl Refills {
         Ok(catalog.copies)
     }
 
-    /// The plan's line about each of the deleted `volumes` that is to be filled.
+    /// The plan's line about each of the `volumes` that is to be filled.
     pub fn describe(&self, volumes: &[&Name]) -> Vec<String> {
         let line = |Refill { volume, copy, .. }: &Refill| {
             let copy = copy.describe();

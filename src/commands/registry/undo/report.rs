@@ -21,6 +21,7 @@ use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
 use super::plan::{UndoPlan, UndoStep};
 use super::workloads::{blocked_pods, is_rolling_out};
+use crate::board::model::volumes::RESTORE;
 use crate::terminal::{CommandError, failure};
 
 /// The most export commands that are printed for one reason.
@@ -163,7 +164,7 @@ fn grant(cluster: &Cluster<'_>, step: &UndoStep<'_>) -> Option<String> {
 
 /// The lines about the objects that return, but not certainly as they were.
 pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
-    let mut lines = endangered_volumes(plan);
+    let mut lines = endangered_volumes(cluster, plan);
     for claim in plan.steps.iter().filter(|step| step.name.resource == CLAIMS) {
         let earlier =
             cluster.past.versions.generations(claim.name).map(|generation| generation.last());
@@ -287,7 +288,11 @@ fn exchange(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Vec<String> {
         .concat();
     }
     let Some(volume) = kept_volume(cluster, name, put) else {
-        return vec![format!("{lead} No free volume has its files.")];
+        let claim = shell_argument(&format!("{}/{}", name.namespace, name.name));
+        return vec![format!(
+            "{lead} No free volume has its files. To list any saved copies, run `{RESTORE} {claim} --dry-run` on their board. With \
+             `--at NUMBER` instead, that fills the new volume, or puts the copy beside its files."
+        )];
     };
     for (set, current) in cluster
         .past
@@ -314,8 +319,11 @@ fn exchange(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Vec<String> {
         }
     }
     let is_endangered = cluster.current(&volume).is_some_and(|volume| is_reclaimed(&volume));
-    let urgent =
-        if is_endangered { format!(" {}.", advice_to_retain(&volume)) } else { String::new() };
+    let urgent = if is_endangered {
+        format!(" {}.", advice_to_retain(cluster, &volume))
+    } else {
+        String::new()
+    };
     let text = format!(
         "{lead} Its files are in {volume}.{urgent} To give up the new claim and its files, which no Pod may use then, run:"
     );
@@ -332,9 +340,12 @@ fn kept_volume(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Option<Name
 }
 
 /// The warnings that cannot wait.
-pub fn endangered_volumes(plan: &UndoPlan<'_>) -> Vec<String> {
+pub fn endangered_volumes(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
     let warning = |volume| {
-        format!("Warning: {volume} is about to lose its files. {}.", advice_to_retain(volume))
+        format!(
+            "Warning: {volume} is about to lose its files. {}.",
+            advice_to_retain(cluster, volume)
+        )
     };
     plan.endangered.iter().map(warning).collect()
 }
