@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 
+use super::attachments::Attachments;
 use super::changes::{Base, Chain, Link, LogSender, Summary, log_headroom, log_name, remove_log};
 use super::destination::Destination;
 use super::encoder::{Encoding, encoded_bytes};
@@ -40,6 +41,7 @@ use super::gzip::verify_gzip;
 use super::ledger::{Ledger, Written};
 use super::lineage::Fingerprint;
 use super::names::BackupFile;
+use super::plain_keys::are_worth_a_backup;
 use super::retention;
 use super::stream::{SnapshotStream, trusted_view};
 use super::succession::NextState;
@@ -183,7 +185,11 @@ impl BackupJob {
     }
 
     fn attempt(&mut self, is_requested: bool) -> Result<Report, Fault> {
-        if self.server.revision() == 1 {
+        let has_files = || {
+            Attachments::load(&self.surveyor.carried_files)
+                .is_ok_and(|files| are_worth_a_backup(&files))
+        };
+        if self.server.revision() == 1 && !has_files() {
             if !std::mem::take(&mut self.is_probed) || is_requested {
                 self.survey()?;
                 self.transfer.probe(&self.member)?;

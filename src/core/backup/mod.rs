@@ -98,7 +98,7 @@ pub use lineage::Origin;
 pub use member_state::MemberState;
 pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence};
 pub use placement::Placement;
-pub use plain_keys::SERVICE_RECORD;
+pub use plain_keys::{SERVICE_RECORD, VOLUMES_PASSWORD};
 pub use request::{Requests, request_backup};
 pub use restore::{RestoreOptions, Restored, new_cluster, restore};
 pub use roll_forward::salvage_with_backup;

@@ -22,6 +22,15 @@ use crate::metrics::PlainKeys;
 /// format. The record holds no secret, and no such file exists on a board.
 pub const SERVICE_RECORD: &str = "/var/lib/bramble/service-record-1.json";
 
+/// The password of the repository that has the copies of the board's volumes.
+pub const VOLUMES_PASSWORD: &str = "/etc/rancher/k3s/restic-password";
+
+/// Whether `files` need a backup although the store is empty, as on a k3s agent that saves its
+/// volumes. A server's files are of no use without its store.
+pub fn are_worth_a_backup(files: &Attachments) -> bool {
+    files.find(Path::new(VOLUMES_PASSWORD)).is_some() && !files.iter().any(identifies_cluster)
+}
+
 /// Decides whether the next unencrypted backup to `destination` carries the keys among `files`.
 /// `own` are this store's backups there, oldest first, and `all` those of every store. Fails if a
 /// backup cannot be downloaded.

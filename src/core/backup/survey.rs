@@ -56,7 +56,7 @@ pub struct Surveyor {
     /// The last survey's decision about the carried keys, if it needed one.
     pub plain_keys: Option<PlainKeys>,
     server: Handle,
-    carried_files: PathBuf,
+    pub carried_files: PathBuf,
     /// The data directory, and any separate WAL directory.
     store_dirs: Vec<PathBuf>,
     /// The member gets its data from a cluster, so it may start far behind its old backups.

@@ -357,3 +357,19 @@ fn system_interrupted_run_counts_no_copy_and_is_repeated_after_a_boot() {
         bramble backup --refresh-files; test ! -e {STARTED}"
     ));
 }
+
+#[test]
+fn system_agent_gets_its_volumes_back_before_or_after_its_installation() {
+    const AGENT: &str = "echo ExecStart=/root/k3s agent >/etc/systemd/system/k3s-agent.service";
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    site.ok(&format!("{AGENT}; install -D k3s {PHOTO}; bramble backup /mnt/usb; {RUN}"));
+    site.prints("bramble status", &["1 of 1 saved"]);
+    for first in ["true", AGENT] {
+        wipe_card(&site, 1);
+        site.ok(&format!("{first}; bramble restore /mnt/usb --yes"));
+        site.ok(&format!("cmp k3s {PHOTO}; test -L {WANTS}/bramble-volumes.timer"));
+    }
+    site.run_on(2, AGENT).success();
+    let plan = format!("bramble cluster init {BOARDS} --ssh --dry-run");
+    site.prints(&plan, &["10.79.0.2 is a k3s agent"]);
+}

@@ -41,7 +41,7 @@ use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, Tokens, installer};
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::encryption::{Encryption, KeyPolicy};
-use crate::board::model::volumes::{PASSWORD, SETTINGS};
+use crate::board::model::volumes::{PASSWORD, SETTINGS, is_repository_file};
 use crate::terminal::Result;
 
 /// The moments, in their order, at which a command has the card's steps taken.
@@ -269,6 +269,8 @@ impl CardPlan {
             }
             if has_files && uses_store {
                 self.put_back_k3s(facts)?;
+            } else if has_files && facts.k3s.as_ref().is_some_and(|k3s| k3s.role == Role::Agent) {
+                self.put_back_repository(facts);
             }
         }
         if facts.description.lacks_k3s_files() {
@@ -409,6 +411,16 @@ impl CardPlan {
         self.notices.extend(files.has_settings.then_some(Notice::Incomplete));
         self.add(Phase::Files, CardStep::PutBack(files));
         Ok(())
+    }
+
+    /// An installed agent gets only the files that lead to its volumes' copies, and not a server's.
+    fn put_back_repository(&mut self, facts: &ServerState) {
+        let mut files = facts.k3s_files.clone().unwrap_or_default().files;
+        files.retain(|(file, _)| is_repository_file(file.path()));
+        if !files.is_empty() && facts.description.k3s.is_none() {
+            let set = FileSet { files, has_settings: true, ..FileSet::default() };
+            self.add(Phase::Files, CardStep::PutBack(set));
+        }
     }
 
     /// Whether the card has no node password after the steps so far.

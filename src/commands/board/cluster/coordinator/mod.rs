@@ -118,6 +118,11 @@ pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
         ));
     }
     for (address, found) in &traits {
+        if found.is_agent && matches!(command, Command::Init(_) | Command::Add(_)) {
+            plan.say(format!(
+                "{address} is a k3s agent, and stays one. It has no API server, so Kubernetes still needs one of the servers."
+            ));
+        }
         plan.lines.extend(
             found
                 .discarded_timings

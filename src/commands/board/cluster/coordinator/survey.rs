@@ -77,6 +77,7 @@ pub fn explore(
 #[allow(clippy::struct_excessive_bools)] // independent facts
 pub struct Traits {
     pub is_server: bool,
+    pub is_agent: bool,
     /// Whether its release cannot share a cluster with this one.
     pub is_too_old: bool,
     /// Whether its service has variables from the owner or from a switch.
@@ -108,6 +109,7 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
         knows_volumes: report.volumes.is_some(),
         discarded_timings: report.discarded_timings,
         is_server: has_part(output, "k3s"),
+        is_agent: has_part(output, "agent"),
         is_too_old: part(output, "version")
             .strip_prefix("bramble ")
             .is_some_and(version::is_too_old),
@@ -162,7 +164,7 @@ unit=$($show || sudo -n $show)
 part unit; printf '%s\n' "$unit"
 part status
 case $unit in *SubState=running* | '') bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
-for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
+for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; [ ! -e $dir/k3s-agent.service ] || part agent; done
 if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
 if grep -q {request_limit} {TUNING_DROP_IN} || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
 if grep -q 'LOG_INTERVAL=[1-9]' {BACKUP_DROP_IN}; then part destination; fi

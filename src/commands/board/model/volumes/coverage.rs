@@ -2,7 +2,7 @@
 //! status. It runs no restic, and lists no disk that may be asleep.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bramble_core::server::{CardLoss, UnsavedReason, UnsavedVolume, VolumeReport};
 
@@ -11,7 +11,7 @@ use super::claims::{self, Claim};
 use super::copies::{Quality, SavedCopy};
 use super::repository::Repository;
 use super::saved::{self, Saved};
-use super::{Volume, Volumes, selection, timer};
+use super::{Volume, Volumes, host_paths, selection, timer};
 use crate::board::machine::mounts::Mounts;
 use crate::board::model::service::Service;
 
@@ -22,6 +22,8 @@ struct CoverageFacts {
     claims: Option<Vec<Claim>>,
     /// The volumes with files, if the directory was read.
     listed: BTreeSet<String>,
+    /// The directories that Pods have mounted for writing.
+    mounted: BTreeSet<PathBuf>,
     saved: Saved,
     /// The reason that makes all volumes of this board unsaved, regardless of `saved`.
     obstacle: Option<UnsavedReason>,
@@ -58,6 +60,7 @@ pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeRepor
     let facts = CoverageFacts {
         claims,
         listed,
+        mounted: host_paths::mounted(&mounts.0),
         obstacle,
         is_carried: saved.is_carried(service),
         saved,
@@ -120,7 +123,16 @@ fn compare(
     }));
     let of_claims = claims.iter().map(|claim| (claim, claim.volume(volumes)));
     let of_others = others.iter().map(|other| (other, Some(Volume::unclaimed(&other.name))));
-    for (claim, volume) in of_claims.chain(of_others) {
+    let dirs = claims.iter().filter_map(|claim| claim.path.as_ref());
+    let dirs = Vec::from_iter(dirs.chain([&volumes.dir]));
+    let mounted = facts.mounted.iter().filter(|path| !dirs.iter().any(|dir| path.starts_with(dir)));
+    let host_paths = Vec::from_iter(mounted.map(|path| Claim {
+        name: "a Pod's hostPath".to_owned(),
+        path: Some(path.clone()),
+        ..Claim::default()
+    }));
+    let of_pods = host_paths.iter().map(|path| (path, None));
+    for (claim, volume) in of_claims.chain(of_others).chain(of_pods) {
         let path = volume.as_ref().map(|own| volumes.dir.join(&own.name)).or(claim.path.clone());
         let is_lost = claim.may_be_on(volumes) && path.as_deref().is_some_and(is_on_card);
         let mut loss = CardLoss::Files;
@@ -214,9 +226,14 @@ mod tests {
         assert_eq!(outcome(&facts, false), (1, vec![], CardLoss::Nothing));
         facts.claims.get_or_insert_default().extend(others.map(|(path, node)| claim(path, node)));
         facts.listed.insert("by-hand".into());
+        facts.mounted = ["/s/a", "/srv/a/part", "/srv/home"].map(PathBuf::from).into();
         assert_eq!(
             outcome(&facts, true),
-            (1, vec![OtherPath, OtherBoard, OtherNode, OtherStorage, NotYet], CardLoss::Files)
+            (
+                1,
+                vec![OtherPath, OtherBoard, OtherNode, OtherStorage, NotYet, OtherPath],
+                CardLoss::Files
+            )
         );
         facts.saved.copies[0].quality = Quality::InUse;
         assert_eq!(outcome(&facts, true).1[0], UnsavedReason::InUse);

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! claims.rs      reads the store's PersistentVolumes
+//! host_paths.rs  finds the other directories that Pods write to
 //! tree.rs        measures a volume's files, and tells whether they have changed
 //! repository.rs  finds the repository, and the user who may write there
 //! settings.rs    reads `restic.env`
@@ -25,6 +26,7 @@ pub mod claims;
 pub mod copies;
 pub mod coverage;
 pub mod fill;
+mod host_paths;
 pub mod repository;
 pub mod restic;
 pub mod retention;
@@ -52,7 +54,7 @@ use claims::Claim;
 use repository::Repository;
 
 /// These two are in k3s's directory, so that the backups carry them to a new card.
-pub const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
+pub const PASSWORD: &str = bramble_core::backup::VOLUMES_PASSWORD;
 pub const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 /// The command that brings the files back.
 pub const RESTORE: &str = "sudo bramble restore --volumes";

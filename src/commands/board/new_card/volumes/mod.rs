@@ -110,12 +110,13 @@ impl VolumeRestore {
         let has_copy = steps.iter().any(|step| step.refill.is_some() || !step.further.is_empty());
         let has_lost = steps.iter().any(|step| step.action == VolumeAction::Lost);
         let is_unused = has_password && boards.iter().all(|board| *board == facts.place.node);
-        let is_new_card = facts.awaited.is_some();
+        let record = K3sRecord::find(&carried_files(service));
+        // An agent's backup does not tell the name under which its last card has saved the volumes.
+        let is_new_card = facts.awaited.is_some() && record.is_some();
         let is_expected = has_lost || is_unused || is_new_card || facts.query.is_refill;
         if !has_copy && (facts.query.member.is_some() || !is_expected) {
             return Err(no_copy(restic.as_ref(), &facts.place, &boards));
         }
-        let record = K3sRecord::find(&carried_files(service));
         let mut risks = Vec::from_iter(record.iter().flat_map(missing_places));
         risks.extend(has_unreadable.then(|| {
             "a snapshot is damaged, so a volume may get an earlier copy than its last".to_owned()
