@@ -110,6 +110,16 @@ fn request_messages() {
 }
 
 #[test]
+fn restic_settings() {
+    replay_and_mutate("restic_settings");
+}
+
+#[test]
+fn volume_tags() {
+    replay_and_mutate("volume_tags");
+}
+
+#[test]
 fn board_list() {
     replay_and_mutate("roster");
 }

@@ -28,11 +28,13 @@ mod mounts;
 mod pipe;
 mod registry;
 mod requests;
+mod restic_settings;
 mod roster;
 mod snapshot;
 mod sqlite;
 mod stored_value;
 mod tls;
+mod volume_tags;
 mod wal;
 mod yaml;
 
@@ -65,11 +67,13 @@ pub const TARGETS: &[Target] = &[
     Target { name: "mounts", run: mounts::run },
     Target { name: "registry", run: registry::run },
     Target { name: "requests", run: requests::run },
+    Target { name: "restic_settings", run: restic_settings::run },
     Target { name: "roster", run: roster::run },
     Target { name: "snapshot", run: snapshot::run },
     Target { name: "sqlite", run: sqlite::run },
     Target { name: "stored_value", run: stored_value::run },
     Target { name: "tls", run: tls::run },
+    Target { name: "volume_tags", run: volume_tags::run },
     Target { name: "wal", run: wal::run },
     Target { name: "yaml", run: yaml::run },
 ];
