@@ -30,6 +30,10 @@ test-system-native: toolchain oracle
 	SKIP_LOG=$(SKIP_LOG) $(LIMITED_TEST) --lib --exclude bramble --exclude tidy -- --test-threads=1 ::system_
 	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_ --skip ::system_slow_
+# These cover each of restic's commands, its failures and its locks.
+RESTIC_TESTS = system_damaged_file system_restore_takes_the_newest system_restore_that_has_begun
+test-restic: toolchain oracle ## Repeat the tests that depend on restic's version, with the program that RESTIC names
+	RESTIC=$(abspath $(or $(RESTIC),$(error set RESTIC))) $(SYSTEM_TEST) -- --test-threads=3 $(or $(TESTS),$(RESTIC_TESTS))
 test-system-slow test-costs: TEST_TIMEOUT = 1200
 test-system-slow: toolchain oracle
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_slow_

@@ -15,10 +15,13 @@ pub const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 pub const RUN: &str = "bramble backup --volumes";
 const WANTS: &str = "/etc/systemd/system/timers.target.wants";
 
+/// `RESTIC` names a program that takes the place of the installed one on the boards.
 pub fn has_restic(site: &Site) -> bool {
     let is_installed = site.run("command -v restic").code == Some(0);
     if !is_installed {
         skipped("install restic");
+    } else if let Ok(other) = std::env::var("RESTIC") {
+        site.on_all(&format!("mount --bind {other} $(command -v restic)"));
     }
     is_installed
 }
