@@ -83,9 +83,13 @@ impl Keyring {
     /// The keys with which the API server reads `resource` of the API `group`. It writes with the
     /// first. Those of another resource may have the same names.
     pub fn keys_for(&self, resource: &str, group: &str) -> Vec<Key> {
+        // The name of a custom resource has its group already. A pattern without one means the core
+        // group, so `deployments` covers nothing.
+        let plural = resource.split('.').next().unwrap_or_default();
+        let qualified = format!("{plural}.{group}");
         let covers = |pattern: &String| match pattern.strip_prefix("*.") {
             Some(rest) => rest == "*" || rest == group,
-            None => pattern == resource || *pattern == format!("{resource}.{group}"),
+            None => *pattern == qualified || group.is_empty() && pattern == resource,
         };
         let rule = self.rules.iter().find(|rule| rule.resources.iter().any(covers));
         rule.map_or(vec![Key::identity()], |rule| rule.keys.clone())
@@ -301,12 +305,13 @@ mod tests {
     #[test]
     fn first_matching_rule_names_the_providers() {
         let file = "resources:
-- {resources: [secrets, deployments.apps], providers: [{aescbc: {keys: [{name: a}, {name: b}]}, identity: null}, {identity: {}}]}
+- {resources: [secrets, deployments.apps, jobs, bags.example.com], providers: [{aescbc: {keys: [{name: a}, {name: b}]}, identity: null}, {identity: {}}]}
 - {resources: ['*.example.com', '*.'], providers: [{kms: {apiVersion: v2, name: vault}}]}";
         let keyring = Keyring::parse(file).unwrap();
         for (resource, group, expected) in [
             ("secrets", "", "aescbc:v1:a aescbc:v1:b identity"),
             ("deployments", "apps", "aescbc:v1:a aescbc:v1:b identity"),
+            ("bags.example.com", "example.com", "aescbc:v1:a aescbc:v1:b identity"),
             ("configmaps", "", "kms:v2:vault"),
             ("carts.example.com", "example.com", "kms:v2:vault"),
             ("jobs", "batch", "identity"),
