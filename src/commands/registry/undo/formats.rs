@@ -116,7 +116,14 @@ impl Formats {
         };
         // A further key that no object uses is about to be removed, or has not been loaded yet.
         let is_first = configured.first().is_some_and(|key| key.provider == own);
-        let is_loaded = own == IDENTITY || is_first || in_use.contains(&own);
+        let is_used = |key: &&Key| key.provider != IDENTITY && in_use.contains(&key.provider);
+        // Once the API server encrypts, a plain value would be a leak.
+        let is_acceptable = if own == IDENTITY {
+            !configured.iter().any(|key| is_used(&key))
+        } else {
+            in_use.contains(&own)
+        };
+        let is_loaded = is_first || is_acceptable;
         if is_loaded && let Some(key) = configured.iter().find(|key| key.can_read(&path, bytes)) {
             return keep(key);
         }
@@ -126,7 +133,6 @@ impl Formats {
             ));
         }
         // The API server may not have loaded a first key that no object uses.
-        let is_used = |key: &&Key| key.provider != IDENTITY && in_use.contains(&key.provider);
         rewrap(configured.iter().find(is_used).or(configured.first()).ok_or(UNUSABLE_KEY)?)
     }
 }

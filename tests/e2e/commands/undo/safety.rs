@@ -44,6 +44,24 @@ pub(super) fn start_api_server(store: &Store, configuration: &Path) -> Running {
 }
 
 #[test]
+fn plain_secret_returns_encrypted_once_the_api_server_encrypts() {
+    const SECRET: &str = "secrets/shop/login";
+    let store = Store::start();
+    store.put(SECRET, json!({"data": {"a": "Yg=="}}));
+    store.delete(SECRET);
+    store.put_bytes("secrets/shop/other", encrypted("secrets/shop/other", json!({}), "one", 1));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let keys = json!([{"name": "one", "secret": BASE64_STANDARD.encode([1; 32])}]);
+    let providers = json!([{"aescbc": {"keys": keys}}, {"identity": {}}]);
+    let rules = json!([{"resources": ["secrets"], "providers": providers}]);
+    std::fs::write(&file, json!({"resources": rules}).to_string()).unwrap();
+    let _api_server = start_api_server(&store, file.path());
+    store.undo("secret shop/login", SECRET);
+    let stored = store.server.client().call(&key(format!("/registry/{SECRET}")));
+    assert!(stored.kvs[0].value.starts_with(b"k8s:enc:aescbc:v1:one:"));
+}
+
+#[test]
 fn old_secret_is_opened_by_its_backup_and_written_with_the_present_key() {
     const SECRET: &str = "secrets/shop/login";
     // An owner may give the new key the name of the old one.
