@@ -11,7 +11,7 @@
 //! | [`namespace`] | `export`: collect and order the objects of a namespace |
 //! | [`source`], [`server`], [`replay`] | Read keys and their history from a server or a backup |
 //! | [`changes`] | Sum the writes of each object, or compare two stores |
-//! | [`names`], [`lookup`] | Map kubectl's names to keys |
+//! | [`lookup`] | Map kubectl's names to keys |
 //! | [`schema`], [`decode`], [`render`] | Decode a value by the Kubernetes schemas, and print it as JSON or YAML |
 //! | [`unwrap`] | Decrypt and inflate a value |
 //! | [`contents`], [`fields`] | Hide Secrets; list and compare fields |
@@ -29,7 +29,6 @@ mod get;
 mod history;
 mod lifecycle;
 mod lookup;
-mod names;
 mod namespace;
 mod past;
 pub mod render;
@@ -47,6 +46,7 @@ use std::time::Duration;
 use bramble_core::backup::{Destination, Identities, Selection};
 
 use crate::board::model::k3s::keyring::Keyring;
+use crate::board::model::k3s::names::{self, Name};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::native::Run;
@@ -56,7 +56,6 @@ use crate::frontend::session;
 use crate::terminal::Exit;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
-use names::Name;
 use replay::Until;
 use source::{Keys, Source};
 pub use undo::Undo;

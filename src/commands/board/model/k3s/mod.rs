@@ -9,6 +9,7 @@
 //! state.rs         the table from the facts to a state and a next step
 //! drop_in.rs       the files in which Bramble selects a datastore
 //! elections.rs     the leader election settings
+//! names.rs         the keys under which the API server stores its objects
 //! node.rs          what the store holds about a node
 //! record.rs        the version and flags that backups carry
 //! files.rs         the files that they carry
@@ -75,6 +76,7 @@ pub mod installation;
 pub mod installer;
 pub mod journal;
 pub mod keyring;
+pub mod names;
 pub mod node;
 pub mod record;
 pub mod snapshots;
