@@ -99,6 +99,19 @@ fn system_rewind_puts_back_the_keys_that_open_the_secrets() {
     site.prints(&format!("{before_rotation} --no-files --dry-run"), &[warning]);
     site.prints(&format!("{before_rotation} --yes"), &[&format!("Putting back: {KEYS}")]);
     assert_eq!(site.ok(&format!("cat {KEYS} {KEYS}.before-restore-1")), old + &new);
+
+    // The same key for other resources leaves a plain Deployment, or the Secret, unreadable.
+    site.ok(r#"bramble put /registry/deployments/shop/web '{"apiVersion":"apps/v1"}'"#);
+    let with_deployment = save(b'a');
+    for (resources, value) in [
+        ("secrets, deployments.apps", "deployments/shop/web"),
+        ("configmaps", "secrets/shop/login"),
+    ] {
+        configure("a");
+        site.ok(&format!(r"sed -i 's/\[secrets]/[{resources}]/' {KEYS}"));
+        site.prints(&format!("{with_deployment} --no-files --dry-run"), &[value]);
+        site.prints(&format!("{with_deployment} --dry-run"), &[&format!("Putting back: {KEYS}")]);
+    }
     site.run(&format!("{with_lost_key} --yes")).failure(1, warning);
 }
 

@@ -7,15 +7,22 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use bramble_core::backup::{Attachment, Backup};
+use bramble_core::kube_value::PROTOBUF;
 use bramble_core::plural::counted;
 use bramble_core::text_file;
+use prost::Message;
+use serde::Deserialize;
 
 use crate::board::model::description::Description;
 use crate::board::model::k3s::files::is_restorable;
-use crate::board::model::k3s::keyring::{IDENTITY, Keyring, named_by};
+use crate::board::model::k3s::keyring::{Keyring, named_by};
+use crate::board::model::k3s::names::{Name, PREFIX};
 use crate::board::model::k3s::{Installation, Tokens};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Result, failure};
+
+/// The directories whose values the configuration covers under another name, or under several.
+const IRREGULAR: [&str; 4] = ["events", "masterleases", "peerserverleases", "ranges"];
 
 /// Puts the configuration that opens the most values of `backup` into its `description`: the
 /// board's own or, if the restore `has_files`, the carried one. Returns the error with which the
@@ -68,14 +75,42 @@ pub fn choose(
 /// The keys of the values that an API server with this `configuration` cannot read.
 fn find_unreadable(backup: &Backup, configuration: &[u8]) -> Result<BTreeSet<String>> {
     let keyring = Keyring::parse(&text_file::decode(configuration)).unwrap_or_default();
-    let reads_plain_secrets =
-        keyring.keys_for("secrets", "").iter().any(|key| key.provider == IDENTITY);
     let is_unreadable = |key: &str, value: &[u8]| {
-        let is_plain_secret =
-            key.starts_with("/registry/secrets/") && keyring.provider_of(value).is_none();
-        is_plain_secret && !reads_plain_secrets || !keyring.can_read(key, value)
+        let name = Name::parse(key.as_bytes(), PREFIX);
+        let name = name.filter(|name| !IRREGULAR.contains(&name.resource.as_str()));
+        match (name, keyring.unwrap(key, value)) {
+            (Some(name), Ok(object)) => {
+                let group = match name.resource.split_once('.') {
+                    Some((_, group)) => group.to_owned(),
+                    None => built_in_group(&object).unwrap_or_default(),
+                };
+                let own_keys = keyring.keys_for(&name.resource, &group);
+                !own_keys.iter().any(|own| own.can_read(key, value))
+            }
+            _ => !keyring.can_read(key, value),
+        }
     };
     Ok(with_progress(|progress| backup.find_keys(progress, &is_unreadable))?)
+}
+
+/// The API group of an encoded `object`. `None` stands for the core group.
+fn built_in_group(object: &[u8]) -> Option<String> {
+    #[derive(Message, Deserialize)]
+    struct TypeMeta {
+        #[prost(string, tag = "1")]
+        #[serde(rename = "apiVersion")]
+        api_version: String,
+    }
+    #[derive(Message)]
+    struct Envelope {
+        #[prost(message, required, tag = "1")]
+        type_meta: TypeMeta,
+    }
+    let type_meta = match object.strip_prefix(PROTOBUF) {
+        Some(envelope) => Envelope::decode(envelope).ok()?.type_meta,
+        None => serde_json::from_slice(object).ok()?,
+    };
+    Some(type_meta.api_version.split_once('/')?.0.to_owned())
 }
 
 fn describe(unreadable: &BTreeSet<String>) -> Option<CommandError> {
