@@ -27,6 +27,8 @@ const RECREATED: [&str; 6] =
 /// The labels of objects that a controller maintains without owning them.
 const MAINTAINED_LABELS: [&str; 2] =
     ["kube-aggregator.kubernetes.io/automanaged", "svccontroller.k3s.cattle.io/svcname"];
+/// Names the ServiceAccount of a token's Secret.
+const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
 
 /// The end of one object. It may still be in progress.
 pub struct Deletion<'c> {
@@ -58,6 +60,8 @@ pub struct Deletion<'c> {
     pub owner_uids: Vec<String>,
     /// The namespace and the name of the Helm release that the object belongs to.
     pub release: Option<(String, String)>,
+    /// The ServiceAccount whose token the object is.
+    account: Option<String>,
     /// See [`gitops::tags`].
     tags: Vec<String>,
     /// See [`gitops::managed_tags`].
@@ -311,6 +315,7 @@ fn deletion_of<'c>(
             .map(|owner| text(&owner["uid"]).to_owned())
             .collect(),
         release: release_of(name, &object),
+        account: object["metadata"]["annotations"][ACCOUNT_ANNOTATION].as_str().map(str::to_owned),
         tags: gitops::tags(&object, ended_release),
         managed_tags: gitops::managed_tags(name, &object),
     })
@@ -407,6 +412,16 @@ enum Link<'d> {
     Namespace(&'d str),
     Definition(&'d str),
     Release(&'d (String, String)),
+    /// Kubernetes deletes the Endpoints of this Service, also if they were written by hand.
+    Service {
+        namespace: &'d str,
+        name: &'d str,
+    },
+    /// Kubernetes deletes the tokens of this ServiceAccount.
+    Account {
+        namespace: &'d str,
+        name: &'d str,
+    },
     Tag(&'d str),
     Owner(&'d str),
 }
@@ -414,9 +429,12 @@ enum Link<'d> {
 impl Deletion<'_> {
     /// The link by which the deletions of its contents name this one.
     fn as_container(&self) -> Option<Link<'_>> {
-        match self.name.resource.as_str() {
-            NAMESPACES => Some(Link::Namespace(&self.name.name)),
-            DEFINITIONS => Some(Link::Definition(&self.name.name)),
+        let Name { resource, namespace, name } = self.name;
+        match resource.as_str() {
+            NAMESPACES => Some(Link::Namespace(name)),
+            DEFINITIONS => Some(Link::Definition(name)),
+            "services" => Some(Link::Service { namespace, name }),
+            "serviceaccounts" => Some(Link::Account { namespace, name }),
             _ if self.ends_release => self.release.as_ref().map(Link::Release),
             _ => None,
         }
@@ -424,8 +442,12 @@ impl Deletion<'_> {
 
     /// The links to its possible causes.
     fn links(&self) -> Vec<Link<'_>> {
-        let mut links =
-            vec![Link::Namespace(&self.name.namespace), Link::Definition(&self.name.resource)];
+        let Name { resource, namespace, name } = self.name;
+        let mut links = vec![Link::Namespace(namespace), Link::Definition(resource)];
+        if resource == "endpoints" {
+            links.push(Link::Service { namespace, name });
+        }
+        links.extend(self.account.as_deref().map(|name| Link::Account { namespace, name }));
         links.extend(self.release.as_ref().map(Link::Release));
         links.extend(self.tags.iter().map(|tag| Link::Tag(tag)));
         links.extend(self.owner_uids.iter().map(|uid| Link::Owner(uid)));

@@ -296,3 +296,21 @@ fn dependents_of_ignored_objects_are_ignored_except_claims() {
         assert!(!text.contains("report") && !text.contains("details"), "{text}");
     }
 }
+
+#[test]
+fn service_and_account_return_with_what_kubernetes_has_deleted_after_them() {
+    let store = Store::start();
+    let token = json!({"metadata": {"annotations": {"kubernetes.io/service-account.name": "ci"}}});
+    store.put("services/specs/shop/nas", json!({"spec": {"clusterIP": "None"}}));
+    store.put("services/endpoints/shop/nas", json!({}));
+    store.put("serviceaccounts/shop/ci", json!({}));
+    store.put("secrets/shop/ci-token", token);
+    for (named, paths) in [
+        ("service shop/nas", "services/specs/shop/nas services/endpoints/shop/nas"),
+        ("serviceaccount shop/ci", "serviceaccounts/shop/ci secrets/shop/ci-token"),
+    ] {
+        store.pause();
+        store.delete(paths);
+        store.undo(named, paths);
+    }
+}
