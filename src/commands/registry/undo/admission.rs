@@ -53,8 +53,8 @@
 //!   finalizer.
 //! - **A claim or a Secret whose name belongs to a new one with other contents:** left out. Any
 //!   other object that was created again stays as it is now.
-//! - **An object that was deleted in a gap of the history:** left out, unless the user has named a
-//!   moment, because it may have changed in that gap too.
+//! - **An object that was deleted in or before a gap of the history:** left out, unless the user has named a
+//!   moment, because it may have had a later value in that gap.
 //! - **A finished Job:** returns as finished.
 //! - **An unfinished Job, or a Pod that runs once:** left out.
 //! - **Another Pod without an owner:** returns with a new UID, and is scheduled again. The command

@@ -111,10 +111,11 @@ impl Deletion<'_> {
         self.intact_at() + 1 == self.begun_by
     }
 
-    /// Whether the object is gone, and may have changed in a gap after its [`Deletion::intact`]
-    /// value.
+    /// Whether the object is gone, and may have had a later value than its [`Deletion::intact`] one
+    /// in a gap. In a gap after the deletion, it may have been created and deleted again.
     pub fn may_be_outdated(&self, cluster: &Cluster<'_>) -> bool {
-        self.intact.is_some() && !self.is_exact() && !cluster.exists(self.name)
+        let precedes_gap = cluster.past.versions.gaps().any(|(last, _)| last >= self.intact_at());
+        self.intact.is_some() && precedes_gap && !cluster.exists(self.name)
     }
 }
 

@@ -314,3 +314,24 @@ fn service_and_account_return_with_what_kubernetes_has_deleted_after_them() {
         store.undo(named, paths);
     }
 }
+
+#[test]
+fn object_that_may_have_had_a_successor_in_a_gap_is_left_out() {
+    const SECRET: &str = "secrets/shop/db";
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display();
+    let builder =
+        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
+    let store = Store::on(builder.start());
+    for password in ["old", "new"] {
+        store.put(SECRET, json!({"data": {"password": password}}));
+        store.pause();
+        store.delete(SECRET);
+        if password == "old" {
+            crate::e2e::backup::scheduled::request(&store.server).unwrap();
+        }
+    }
+    store.server.client().call(&compact(store.pause()));
+    store.run(&format!("undo secret shop/db --yes --backup {place}")).failure(1, "left out");
+    assert!(store.get(SECRET).is_null());
+}
