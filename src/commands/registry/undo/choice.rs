@@ -16,7 +16,7 @@ use crate::terminal::{self, CommandError, Exit, Result, failure, print_lines};
 /// The mistake to undo.
 pub struct Choice {
     pub mistake: Mistake,
-    /// The error with which a script learns of other deletions at the same moment.
+    /// The error with which a script learns of deletions that the undo does not cover.
     pub uncovered: Option<CommandError>,
 }
 
@@ -50,6 +50,7 @@ impl UndoCommand<'_> {
             vec![None, Some(At::Time(system_time() - DEFAULT_SPAN))]
         };
         let mut searched_from = i64::MAX;
+        let mut lacks_backups = false;
         let (deletions, mut found) = loop {
             let deletions = deletions::find(&self.cluster);
             let found = mistakes::select(&self.cluster, &deletions, query);
@@ -60,9 +61,13 @@ impl UndoCommand<'_> {
                 start == 1 || first >= searched_from || past.clock.has_pause(start, first)
             });
             let (false, Some(since)) = (is_whole, steps.pop()) else { break (deletions, found) };
-            let Some(backups) = self.list_backups()? else { break (deletions, found) };
+            let Some(backups) = self.list_backups()? else {
+                lacks_backups = true;
+                break (deletions, found);
+            };
             drop(deletions);
             if !self.read_backups(&backups, since)? {
+                lacks_backups = true;
                 steps.clear();
             }
             searched_from = self.cluster.past.versions.start();
@@ -101,7 +106,9 @@ impl UndoCommand<'_> {
         }
         let mistake =
             if query.object.is_some() { found } else { self.separate(&deletions, found, query)? };
-        let uncovered = self.mention_neighbours(&deletions, &mistake, query);
+        let neighbours = self.mention_neighbours(&deletions, &mistake, query);
+        let unseen = if lacks_backups { self.mention_unseen_start(&mistake, query) } else { None };
+        let uncovered = unseen.or(neighbours);
         Ok(Choice { mistake, uncovered })
     }
 
@@ -169,7 +176,9 @@ impl UndoCommand<'_> {
         let mistake = self.separate(&deletions, pick(&deletions, &listed)?, &query)?;
         drop(deletions);
         self.catch_up()?;
-        let uncovered = self.mention_neighbours(&deletions::find(&self.cluster), &mistake, &query);
+        let neighbours = self.mention_neighbours(&deletions::find(&self.cluster), &mistake, &query);
+        let unseen = if has_backups { None } else { self.mention_unseen_start(&mistake, &query) };
+        let uncovered = unseen.or(neighbours);
         Ok(Some(Choice { mistake, uncovered }))
     }
 
@@ -241,6 +250,32 @@ impl UndoCommand<'_> {
         }
         let is_script = self.consent.yes && !self.consent.dry_run;
         if is_script && is_whole_namespace && query.since.is_none() { error } else { None }
+    }
+
+    /// Warns if `mistake` may have begun before the key history, which is all that could be read.
+    /// Returns the error with which its undo must end.
+    fn mention_unseen_start(&self, mistake: &Mistake, query: &Query<'_>) -> Option<CommandError> {
+        let past = &self.cluster.past;
+        let start = past.versions.start();
+        let first = first_revision(past, mistake, query.since);
+        // Whatever a named object has taken along was deleted after it.
+        let is_seen = if query.object.is_some() || query.since.is_some() {
+            first >= start
+        } else {
+            past.clock.has_pause(start, first)
+        };
+        if start == 1 || is_seen {
+            return None;
+        }
+        let problem = failure(
+            "no backup could be read, so whatever was deleted before the start of the key history is left out",
+        )
+        .remedy(format!(
+            "To finish, add --backup PLACE, and --identity FILE for encrypted backups, to: {}",
+            report::command_without_moment(mistake, past.view)
+        ));
+        println_escaped!("Warning: {problem}");
+        if self.consent.dry_run { None } else { Some(problem) }
     }
 
     /// Names the other mistakes in `namespace`, because one command can look like several.

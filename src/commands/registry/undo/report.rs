@@ -363,7 +363,7 @@ pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
 /// the outdated values that this undo withholds.
 pub fn repeat_command(mistake: &Mistake, view: &View) -> String {
     if mistake.withholds_outdated {
-        command(&format!("undo{}", subject(mistake)), view)
+        command_without_moment(mistake, view)
     } else {
         command_with_moment(mistake, view)
     }
@@ -375,6 +375,11 @@ pub fn lies_in_gap(mistake: &Mistake, view: &View) -> Refusal {
         "the last changes may lie in a gap of the history. To accept the values from before the gap, run `{}`",
         command_with_moment(mistake, view)
     )
+}
+
+/// The command that searches for `mistake` again.
+pub fn command_without_moment(mistake: &Mistake, view: &View) -> String {
+    command(&format!("undo{}", subject(mistake)), view)
 }
 
 fn command_with_moment(mistake: &Mistake, view: &View) -> String {

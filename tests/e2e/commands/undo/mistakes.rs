@@ -335,3 +335,24 @@ fn object_that_may_have_had_a_successor_in_a_gap_is_left_out() {
     store.run(&format!("undo secret shop/db --yes --backup {place}")).failure(1, "left out");
     assert!(store.get(SECRET).is_null());
 }
+
+#[test]
+fn mistake_from_before_the_key_history_is_unfinished_without_the_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display();
+    let store = Store::on(Server::builder().flag(format!("--backup-dir={place}")).start());
+    store.put("secrets/shop/db", json!({}));
+    store.put("configmaps/shop/a", json!({}));
+    store.pause();
+    store.terminate("namespaces/shop");
+    store.delete("secrets/shop/db");
+    let revision = store.pause();
+    crate::e2e::backup::scheduled::request(&store.server).unwrap();
+    store.server.client().call(&compact(revision));
+    store.delete("configmaps/shop/a");
+
+    let text = store.undo("-n shop", "namespaces/shop configmaps/shop/a");
+    let (_, advice) = text.rsplit_once("for encrypted backups, to: sudo bramble undo ").unwrap();
+    let advice = advice.lines().next().unwrap();
+    store.undo(&format!("{advice} --backup {place}"), "secrets/shop/db");
+}
