@@ -23,6 +23,9 @@ const INCOMPLETE: &str = "it is the checkpoint of a member that was running or h
                           last hour of writes";
 const UNRECORDED: &str = "this is a member's checkpoint without its WAL. Unless the member had been stopped cleanly, it lacks up \
                           to the last hour of writes";
+/// Such a release leaves the record of an earlier shutdown in place until its first checkpoint.
+const UNLESS_ROLLED_BACK: &str = "this is a member's checkpoint without its WAL. It records a clean shutdown, and has every \
+                                  write unless a release before 0.11.0 has run on it since";
 const PREFER_MEMBER: &str = "If you have the whole `member` directory, name that instead";
 
 /// An open snapshot. It holds only a descriptor, so its source may be renamed.
@@ -142,7 +145,7 @@ impl Backup {
         let (view, completeness) =
             read_checkpoint(path).map_err(|fault| Fault::new(fault.cause()))?;
         let warning = match completeness {
-            Completeness::Complete => None,
+            Completeness::Complete => UNLESS_ROLLED_BACK,
             Completeness::Incomplete if options.check == HashCheck::Skip => {
                 let file = shell_word(path);
                 return Err(OpenError::Unusable(Fault::new(format!(
@@ -150,10 +153,10 @@ impl Backup {
                      shows its age and asks. Without the package, see \"Copies of the data directory\" in the manual"
                 ))));
             }
-            Completeness::Incomplete => Some(INCOMPLETE),
-            Completeness::Unrecorded => Some(UNRECORDED),
+            Completeness::Incomplete => INCOMPLETE,
+            Completeness::Unrecorded => UNRECORDED,
         };
-        let warnings = Vec::from_iter(warning.map(|cause| format!("{cause}. {PREFER_MEMBER}")));
+        let warnings = vec![format!("{warning}. {PREFER_MEMBER}")];
         let backup =
             Backup::of_view(view, options.scratch, progress).map_err(OpenError::Unavailable)?;
         Ok(Backup { warnings, ..backup })
