@@ -8,8 +8,8 @@
 //!
 //! Only a start without a store reads the destination, for at most [`LISTING_TIMEOUT`]. The backups
 //! of every name count, because the board may have been renamed. If the listing fails or is empty,
-//! the default directory and the carried files decide. A member with peers gets its data from them,
-//! and is not checked.
+//! or backups are off, the default directory and the carried files decide. A member with peers gets
+//! its data from them, and is not checked.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -50,9 +50,8 @@ pub fn check_empty_start(config: &Config) -> Result<(), Fault> {
     }
     if !dirs.staging().exists() {
         let is_settled = config.restore_if_empty || dirs.has(Marker::MayStartEmpty);
-        match &config.backups {
-            Some(settings) if !is_settled && has_lost_kubernetes(config, settings) => {}
-            _ => return Ok(()),
+        if is_settled || !has_lost_kubernetes(config) {
+            return Ok(());
         }
     }
     await_restore(&dirs)?;
@@ -78,21 +77,25 @@ fn await_restore(dirs: &DataDir) -> Result<(), Fault> {
 }
 
 /// Whether the member is known to have held a Kubernetes.
-fn has_lost_kubernetes(config: &Config, settings: &Backups) -> bool {
-    let destination = Destination::of(settings);
-    let (sender, result) = mpsc::channel();
-    // A hung mount blocks this thread for good.
-    let listing = thread::Builder::new()
-        .name(super::WORKER_THREAD.into())
-        .spawn(move || _ = sender.send(holds_kubernetes(&destination)));
-    if listing.is_ok()
-        && let Ok(Ok(Some(is_found))) = result.recv_timeout(LISTING_TIMEOUT)
-    {
+fn has_lost_kubernetes(config: &Config) -> bool {
+    if let Some(is_found) = config.backups.as_ref().and_then(ask_destination) {
         return is_found;
     }
     let default_dir = Destination::Directory(PACKAGED_BACKUP_DIR.into());
     Attachments::load(&config.dirs().carried_files()).is_ok_and(|files| has_credentials(&files))
         || matches!(holds_kubernetes(&default_dir), Ok(Some(true)))
+}
+
+/// The answer of [`holds_kubernetes`] for the configured destination, if it comes in time.
+fn ask_destination(settings: &Backups) -> Option<bool> {
+    let destination = Destination::of(settings);
+    let (sender, result) = mpsc::channel();
+    // A hung mount blocks this thread for good.
+    thread::Builder::new()
+        .name(super::WORKER_THREAD.into())
+        .spawn(move || _ = sender.send(holds_kubernetes(&destination)))
+        .ok()?;
+    result.recv_timeout(LISTING_TIMEOUT).ok()?.ok()?
 }
 
 /// Whether the newest history of any member may be that of a Kubernetes, or `None` without any

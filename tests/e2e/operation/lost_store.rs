@@ -59,6 +59,13 @@ fn system_carried_token_makes_a_board_without_backups_wait() {
 }
 
 #[test]
+fn system_board_whose_backups_are_off_waits_too() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("bramble backup --off --yes; {LOSE_STORE}"));
+    assert_waits(&site);
+}
+
+#[test]
 fn system_fresh_switch_declines_the_restore() {
     let uninstall = "rm -r /var/lib/rancher /etc/rancher /etc/systemd/system/k3s.service";
     for script in ["true", uninstall] {
