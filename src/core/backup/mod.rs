@@ -103,7 +103,7 @@ pub use request::{Requests, request_backup};
 pub use restore::{RestoreOptions, Restored, new_cluster, restore};
 pub use roll_forward::salvage_with_backup;
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
-pub use source::{K3S_COPIES, Source};
+pub use source::{K3S_COPIES, K3S_NOTE, Source};
 pub use staging::{Staging, chown_tree};
 pub(crate) use startup::OwnBackups;
 pub use status::{SnapshotStatus, scratch_dir};

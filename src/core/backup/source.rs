@@ -23,6 +23,8 @@ use crate::plural::counted;
 
 /// The names of the snapshot that the package keeps in k3s's `server/db`: plain, and encrypted.
 pub const K3S_COPIES: [&str; 2] = ["bramble-backup.db.gz", "bramble-backup.db.gz.age"];
+/// The text file beside that snapshot. One of its lines is `File: NAME`.
+pub const K3S_NOTE: &str = "bramble-backup.txt";
 /// Where a copy of k3s's `db`, `server` or data directory has that snapshot.
 const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
 
@@ -76,17 +78,20 @@ impl Source {
     }
 
     /// The snapshot in a copy of k3s's directory. A job that deletes nothing can have collected both
-    /// kinds, and the later one counts.
+    /// kinds, and the note names the current one. That of a release before 0.11.0 does not, so the
+    /// later file counts.
     fn k3s_copy_in(copy: &Path) -> Option<Source> {
         let mut found = Vec::new();
         for dir in K3S_DIRS.map(|dir| copy.join(dir)) {
+            let note = std::fs::read_to_string(dir.join(K3S_NOTE)).unwrap_or_default();
             for name in K3S_COPIES {
+                let is_named = note.lines().any(|line| line.strip_prefix("File: ") == Some(name));
                 if let Ok(time) = dir.join(name).metadata().and_then(|file| file.modified()) {
-                    found.push((time, dir.clone(), name));
+                    found.push((is_named, time, dir.clone(), name));
                 }
             }
         }
-        let (_, dir, name) = found.into_iter().max()?;
+        let (.., dir, name) = found.into_iter().max()?;
         Some(Source::File(Destination::Directory(dir), name.to_owned()))
     }
 

@@ -165,6 +165,33 @@ fn system_k3s_database_directory_follows_only_changed_objects_within_an_hour() {
 }
 
 #[test]
+fn system_restore_takes_a_newer_copy_and_no_other_store_replaces_it() {
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok("bramble backup --off --yes; bramble put /registry/secrets/late 1");
+    end_k3s_process(&site, "stop");
+    site.ok(&format!("{LOSE_STORE}; rm /run/service/jobs"));
+    site.prints("bramble restore --dry-run", &["bramble-backup.db.gz"]);
+
+    site.prints("bramble restore /mnt/usb --yes", &[&format!("sudo bramble restore {DB}")]);
+    site.ok("systemctl start k3s; bramble backup --refresh-files");
+    assert!(!is_copied(&site, "/registry/secrets/late"));
+    let aside = format!("sudo bramble restore {DB}/bramble-backup.old-1");
+    site.prints("bramble restore /mnt/usb", &["Nothing to restore", &aside]);
+    site.ok(&format!("{} --yes", aside.trim_start_matches("sudo ")));
+    assert_eq!(site.ok("bramble get /registry/secrets/late --print-value-only"), "1\n");
+}
+
+#[test]
+fn system_copy_is_chosen_by_its_note_and_dated_by_its_contents() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let lease = r#"{"spec":{"renewTime":"2026-01-02T03:04:05.000000Z"}}"#;
+    site.ok(&format!("bramble put /registry/leases/kube-node-lease/pi1 '{lease}'"));
+    end_k3s_process(&site, "stop");
+    site.ok(&format!("cp -r {DB} copy; touch -d tomorrow copy/bramble-backup.db.gz.age"));
+    site.prints("bramble restore copy --dry-run", &["2026-01-02"]);
+}
+
+#[test]
 fn system_new_card_finds_the_backup_in_the_unpacked_k3s_directories() {
     let Some(mut site) = Start::Switched.boot() else { return };
     site.write();

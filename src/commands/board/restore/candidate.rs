@@ -18,6 +18,7 @@ use super::histories::{Found, Histories, related_chains};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
+use crate::board::model::backups::k3s_copy;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, Unit};
 use crate::terminal::progress::{with_elapsed, with_progress};
@@ -89,6 +90,48 @@ impl Candidate {
             Source::Store(dir) => Candidate::other_store(dir, reader).map(Some),
             Source::Stream(path) => {
                 Err(failure(format!("the name of {path:?} is not UTF-8")).hint("rename the file"))
+            }
+        }
+    }
+
+    /// Takes the snapshot in k3s's `server/db` instead if that is newer, as after an outage of the
+    /// backup disk. If the operator has named a place, the plan only offers it.
+    pub fn or_newer_copy(
+        mut self,
+        source: &mut Source,
+        present: &Present,
+        request: &RestoreArgs,
+        service: &Service,
+        reader: &Reader,
+    ) -> Result<Candidate> {
+        let is_search = matches!(source, Source::Scheduled(_)) && request.selection().is_empty();
+        let newer = if is_search { k3s_copy::newer_than(self.state.revision) } else { None };
+        let Some(dir) = newer else { return Ok(self) };
+        if request.source.is_some() {
+            self.lines.push(format!(
+                "Note: k3s's server/db has a newer state. To restore that: sudo bramble restore {}",
+                shell_word(&dir)
+            ));
+            return Ok(self);
+        }
+        let copy = Source::at(&dir)?;
+        let ledger = Ledger::default();
+        match Candidate::make(&copy, Ok(None), present, &ledger, request, service, reader) {
+            Ok(Some(mut newer)) => {
+                *source = copy;
+                newer.listed.extend(self.listed);
+                // The snapshot carries no files.
+                if let (Some(new), Some(old)) = (&mut newer.backup, self.backup) {
+                    new.backup.attachments = old.backup.attachments;
+                }
+                Ok(newer)
+            }
+            Ok(None) => Ok(self),
+            Err(error) => {
+                let place = shell_word(source.to_string().as_ref());
+                Err(error.remedy(format!(
+                    "That is the newest state. To restore the backups instead: sudo bramble restore {place}"
+                )))
             }
         }
     }
@@ -196,7 +239,9 @@ impl Candidate {
         let revision = checked.contents.revision;
         let entry = chain.map(|chain| &chain.full);
         let modified = || bramble_core::host::modified_time(&destination.local_path(name)?).ok();
-        let time = checked.time.or(entry.and_then(|file| file.time)).or_else(modified);
+        // The file's own date may be that of a copy.
+        let renewed = checked.lease_renewal.and_then(|time| UNIX_EPOCH.checked_add(time));
+        let time = checked.time.or(entry.and_then(|file| file.time)).or(renewed).or_else(modified);
         let mut candidate = Candidate {
             file: entry.cloned(),
             ..Candidate::of_backup(Checked { time, ..checked }, &location, at)
@@ -338,6 +383,12 @@ fn describe_present(present: &Present) -> String {
 fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()> {
     println_escaped!("{}", describe_present(present));
     println_lossy!("Nothing to restore: the present store is the newest good state.");
+    if let Some(dir) = k3s_copy::last_set_aside() {
+        println_escaped!(
+            "To return to an earlier store: sudo bramble restore {}",
+            shell_word(&dir)
+        );
+    }
     if Unit::query()?.is_stopped() {
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");
     }

@@ -172,6 +172,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
         return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
     };
+    let candidate = candidate.or_newer_copy(&mut source, &present, request, service, reader)?;
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
     let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);

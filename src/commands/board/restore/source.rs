@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bramble_core::backup::{
     Backup, BackupFile, Choice, Contents, Destination, HashCheck, Identities, OpenError, Opened,
@@ -74,13 +74,7 @@ impl Reader {
             options.check = HashCheck::IfPresent;
         }
         let checked = with_progress(|progress| {
-            let mut checked =
-                Checked::new(destination.open_backup(name, options, progress)?, progress)?;
-            if is_checkpoint {
-                // The file's own date may be that of the copy.
-                checked.time = checked.lease_renewal.and_then(|time| UNIX_EPOCH.checked_add(time));
-            }
-            Ok(checked)
+            Ok(Checked::new(destination.open_backup(name, options, progress)?, progress)?)
         });
         checked.map_err(|error| {
             let verb = if matches!(error, OpenError::Unusable(_)) { "restore" } else { "read" };

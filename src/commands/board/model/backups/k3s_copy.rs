@@ -10,15 +10,16 @@
 //! An idle Kubernetes thus causes only the writes of the last row. The snapshot comes from the member,
 //! so it needs no access to the destination. A link to the backup would spare one write, but would
 //! give the owner's job the carried keys, which k3s's own database never had. The snapshot is
-//! encrypted if the backups are.
+//! encrypted if the backups are. Only a later state of the same store replaces it.
 
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_core::backup::{
-    Compression, Destination, Encoding, K3S_COPIES, Ledger, Recipient, SnapshotWriter, Target,
-    Verifier, is_missing, save,
+    Compression, Destination, Encoding, K3S_COPIES, K3S_NOTE, Ledger, Recipient, SnapshotWriter,
+    Target, Verifier, is_missing, save,
 };
 use bramble_core::error::Fault;
 use bramble_core::finding::Finding;
@@ -29,7 +30,7 @@ use bramble_core::pending_file::parent;
 
 use super::objects;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, K3S_COPY_ERROR};
-use crate::board::machine::store::open_stopped;
+use crate::board::machine::store::{move_files_aside, open_stopped};
 use crate::board::machine::{disks, folder};
 use crate::board::model::k3s::installation::Activity;
 use crate::board::model::k3s::{Installation, K3sFacts, Role, Settings, State, StoreKind, state};
@@ -39,10 +40,12 @@ use crate::board::model::service::{Service, Unit, k3s};
 use crate::client::{Client, Method, block_on, timeout_after};
 use crate::terminal::{Result, failure};
 
-/// The file that explains the snapshot, and names the backup after which it was taken.
-const NOTE: &str = "bramble-backup.txt";
-/// Starts the note's last line, which has the digest of the snapshot's objects.
-const DIGEST_LABEL: &str = "Objects: ";
+/// The explanation with which [`K3S_NOTE`] begins. The fields of [`Note`] follow, one on each line.
+const PREAMBLE: &str = "k3s's data is in Bramble, which keeps a backup of it in this directory.\n\
+                        To restore a copy of this directory, run: sudo bramble restore DIR\n\
+                        The backup lacks k3s's token, so save server/token too.\n";
+/// Starts the names of the directories that have the snapshots of earlier stores.
+const ASIDE_PREFIX: &str = "bramble-backup";
 /// The age from which a changed object renews the snapshot. It leaves two runs of the timer to the
 /// hour.
 const MAX_LAG: Duration = Duration::from_mins(50);
@@ -60,6 +63,42 @@ enum Occasion {
     Routine,
     /// The owner's job may copy it next.
     K3sHasStopped,
+}
+
+/// What [`K3S_NOTE`] says about the snapshot. A field that the file lacks is empty or 0.
+#[derive(Default)]
+struct Note {
+    /// The scheduled backup after which it was taken.
+    taken_after: String,
+    /// See [`store_id`].
+    store: String,
+    /// The store's revision just before it was taken.
+    revision: i64,
+    /// See [`objects::digest`]. Empty if an object changed meanwhile.
+    digest: String,
+}
+
+impl Note {
+    fn read(dir: &Path) -> Result<Note> {
+        let text = folder::read_if_exists(dir.join(K3S_NOTE))?.unwrap_or_default();
+        let field = |label| text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or("");
+        Ok(Note {
+            taken_after: field("Taken after: ").to_owned(),
+            store: field("Store: ").to_owned(),
+            revision: field("Revision: ").parse().unwrap_or(0),
+            digest: field("Objects: ").to_owned(),
+        })
+    }
+
+    /// Writes the note for the snapshot at `path`.
+    fn write(&self, path: &Path) -> Result<()> {
+        let Note { taken_after, store, revision, digest } = self;
+        let file = path.file_name().unwrap_or_default().display();
+        let text = format!(
+            "{PREAMBLE}File: {file}\nTaken after: {taken_after}\nStore: {store}\nRevision: {revision}\nObjects: {digest}\n"
+        );
+        folder::write_private(path.with_file_name(K3S_NOTE), &text)
+    }
 }
 
 /// Renews the snapshot if it is due. After a failure, the previous one stays, and the status warns.
@@ -88,17 +127,34 @@ fn refresh_and_record(service: &Service, occasion: Occasion) {
     }
 }
 
+/// k3s's `server/db`, if it has a snapshot.
+fn dir_with_snapshot() -> Option<PathBuf> {
+    let dir = Installation::read().ok()?.settings.server_dir().join("db");
+    K3S_COPIES.iter().any(|name| dir.join(name).is_file()).then_some(dir)
+}
+
+/// That directory, if its snapshot is of a later revision than `revision`.
+pub fn newer_than(revision: i64) -> Option<PathBuf> {
+    dir_with_snapshot().filter(|dir| Note::read(dir).is_ok_and(|note| note.revision > revision))
+}
+
+/// The directory with the snapshot that was last set aside, if there is one.
+pub fn last_set_aside() -> Option<PathBuf> {
+    let dir = dir_with_snapshot()?;
+    let numbered = (1..).map(|number| dir.join(format!("{ASIDE_PREFIX}.old-{number}")));
+    numbered.take_while(|dir| dir.is_dir()).last()
+}
+
 /// k3s's `server/db`, if it has a snapshot and the board knows of no other saved state, as after the
 /// owner has unpacked k3s's directories on a new card.
 pub fn only_saved_state(service: &Service) -> Option<PathBuf> {
-    let dir = Installation::read().ok()?.settings.server_dir().join("db");
+    let dir = dir_with_snapshot()?;
     let has_no_backups = || {
         let default = Path::new(DEFAULT_BACKUP_DIR);
         is_missing(default)
             || Destination::Directory(default.into()).backups().is_ok_and(|all| all.is_empty())
     };
-    let is_only = K3S_COPIES.iter().any(|name| dir.join(name).is_file())
-        && !service.has_other_destination()
+    let is_only = !service.has_other_destination()
         && has_no_backups()
         && disks::with_store().is_none()
         && matches!(disks::newest_backup(|_| true), Ok(None));
@@ -121,7 +177,7 @@ pub fn finding() -> Option<Finding> {
 /// Removes the snapshot, once k3s has its own datastore again.
 pub fn remove(settings: &Settings) -> Result<()> {
     let dir = settings.server_dir().join("db");
-    K3S_COPIES.iter().chain(&[NOTE]).try_for_each(|name| folder::remove(dir.join(name)))
+    K3S_COPIES.iter().chain(&[K3S_NOTE]).try_for_each(|name| folder::remove(dir.join(name)))
 }
 
 fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
@@ -134,8 +190,15 @@ fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
     let [plain, encrypted] = K3S_COPIES.map(|name| dir.join(name));
     let (path, outdated) =
         if service.recipients().is_empty() { (plain, encrypted) } else { (encrypted, plain) };
-    let note = note(service);
-    if occasion == Occasion::Routine && !is_due(service, &k3s, &path, &note)? {
+    let previous = Note::read(&dir)?;
+    let ledger = Ledger::load(&service.config.dirs().member);
+    let mut note = Note {
+        taken_after: ledger.last.map_or("no scheduled backup".into(), |last| last.name),
+        store: store_id(service),
+        ..Note::default()
+    };
+    let is_outdated = previous.store != note.store || previous.taken_after != note.taken_after;
+    if occasion == Occasion::Routine && !is_outdated && !is_due(service, &k3s, &path, &previous)? {
         return Ok(());
     }
     // A store that has lost the cluster must not replace its snapshot.
@@ -147,44 +210,62 @@ fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
     if !dir.exists() {
         folder::create_dir(&dir, 0o700)?;
     }
-    let digest = if occasion == Occasion::K3sHasStopped && service.found.is_stopped() {
-        save_stopped(service, &path)?;
-        None
+    let is_stopped = occasion == Occasion::K3sHasStopped && service.found.is_stopped();
+    let mut member = if is_stopped { Some(open_stopped(&service.config)?) } else { None };
+    let stopped = member.as_mut().map(|member| member.verify()).transpose()?;
+    note.revision = match &stopped {
+        // Without an answer from the service, the facts have only assumed that it holds the cluster.
+        Some(store) if store.bootstrap.is_none() => {
+            return Err(failure("the store does not hold k3s's cluster"));
+        }
+        Some(store) => store.stats.current,
+        None => service.local_status().map_err(failure)?.header.unwrap_or_default().revision,
+    };
+    if previous.store != note.store || previous.revision > note.revision {
+        set_aside(&dir)?;
+    }
+    if let Some(store) = stopped {
+        let store_bytes = fs::metadata(service.config.dirs().db).map_or(0, |file| file.len());
+        save(store.view, create(service, &path, store_bytes)?, &|_, _, _| {})?;
     } else {
         let before = objects::digest(service)?;
         save_running(service, &path)?;
-        (objects::digest(service)? == before).then_some(before)
-    };
+        if objects::digest(service)? == before {
+            note.digest = before;
+        }
+    }
     folder::remove(outdated)?;
-    let digest = digest.as_deref().unwrap_or("unknown");
-    folder::write_private(dir.join(NOTE), &format!("{note}{DIGEST_LABEL}{digest}\n"))
+    note.write(&path)
 }
 
-/// Whether the snapshot at `path` needs a renewal. The next one would have this `note`.
-fn is_due(service: &Service, k3s: &Installation, path: &Path, note: &str) -> Result<bool> {
-    let written = folder::read_if_exists(path.with_file_name(NOTE))?.unwrap_or_default();
-    let Some(digest) = written.strip_prefix(note).and_then(|rest| rest.strip_prefix(DIGEST_LABEL))
-    else {
-        return Ok(true);
-    };
+/// Tells the present store from any that a restore, a move or a fresh start has put in its place.
+/// Each has its own `member` directory.
+fn store_id(service: &Service) -> String {
+    let Ok(dir) = fs::metadata(service.config.dirs().member) else { return String::new() };
+    // A new card may reuse the inode's number. The time is only part of a name.
+    let created = dir.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    format!("{:x}-{:x}", dir.ino(), created.unwrap_or_default().as_nanos())
+}
+
+/// Keeps a snapshot that the present store does not continue, because it may be the last copy of
+/// its writes.
+fn set_aside(dir: &Path) -> Result<()> {
+    let files = Vec::from_iter(K3S_COPIES.iter().chain(&[K3S_NOTE]).map(|name| dir.join(name)));
+    if let Some(aside) = move_files_aside(&files, &dir.join(ASIDE_PREFIX))? {
+        println_escaped!("Moved the earlier backup in k3s's server/db to {}.", aside.display());
+    }
+    Ok(())
+}
+
+/// Whether the snapshot at `path`, which has this `note`, lags too far behind the store.
+fn is_due(service: &Service, k3s: &Installation, path: &Path, note: &Note) -> Result<bool> {
     let Ok(modified) = fs::metadata(path).and_then(|file| file.modified()) else { return Ok(true) };
     // A date ahead of the clock says nothing about the age.
     let age = system_time().duration_since(modified).unwrap_or(MAX_LAG);
     // In a cluster, the other servers keep writing.
     let is_final = k3s.role == Role::Server(Activity::Stopped) && service.boards.is_none();
     let may_not_lag = age >= MAX_LAG || is_final;
-    Ok(age >= MAX_AGE || may_not_lag && digest.trim_end() != objects::digest(service)?)
-}
-
-fn note(service: &Service) -> String {
-    let ledger = Ledger::load(&service.config.dirs().member);
-    format!(
-        "k3s's data is in Bramble, which keeps a backup of it in this directory.\n\
-         To restore a copy of this directory, run: sudo bramble restore DIR\n\
-         The backup lacks k3s's token, so save server/token too.\n\
-         Taken after: {}\n",
-        ledger.last.map_or("no scheduled backup".into(), |last| last.name)
-    )
+    Ok(age >= MAX_AGE || may_not_lag && note.digest != objects::digest(service)?)
 }
 
 /// Begins to replace `path`, which only root can read, with the snapshot of a store of
@@ -210,19 +291,6 @@ fn save_running(service: &Service, path: &Path) -> Result<()> {
     let downloaded = block_on(timeout_after(Some(TIMEOUT), download(&mut client, &mut file)));
     downloaded.ok_or_else(|| failure("the member has not sent its snapshot in time"))??;
     Ok(file.commit()?)
-}
-
-/// The same for an owner who has stopped Bramble before k3s.
-fn save_stopped(service: &Service, path: &Path) -> Result<()> {
-    let mut member = open_stopped(&service.config)?;
-    let store = member.verify()?;
-    // Without an answer from the service, the facts have only assumed that it holds the cluster.
-    if store.bootstrap.is_none() {
-        return Err(failure("the store does not hold k3s's cluster"));
-    }
-    let store_bytes = fs::metadata(service.config.dirs().db).map_or(0, |file| file.len());
-    save(store.view, create(service, path, store_bytes)?, &|_, _, _| {})?;
-    Ok(())
 }
 
 async fn download(client: &mut Client, file: &mut SnapshotWriter) -> Result<()> {
