@@ -184,8 +184,8 @@ fn system_restore_takes_a_newer_copy_and_no_other_store_replaces_it() {
 #[test]
 fn system_copy_is_chosen_by_its_note_and_dated_by_its_contents() {
     let Some(site) = Start::Switched.boot() else { return };
-    let lease = r#"{"spec":{"renewTime":"2026-01-02T03:04:05.000000Z"}}"#;
-    site.ok(&format!("bramble put /registry/leases/kube-node-lease/pi1 '{lease}'"));
+    // A Lease in protobuf, which was last renewed on 2026-01-02.
+    site.ok(r"printf 'k8s\000\022\012\022\010\042\006\010\245\353\334\312\006' | bramble put /registry/leases/kube-node-lease/pi1");
     end_k3s_process(&site, "stop");
     site.ok(&format!("cp -r {DB} copy; touch -d tomorrow copy/bramble-backup.db.gz.age"));
     site.prints("bramble restore copy --dry-run", &["2026-01-02"]);

@@ -114,8 +114,10 @@ impl Deletion<'_> {
     /// Whether the object is gone, and may have had a later value than its [`Deletion::intact`] one
     /// in a gap. In a gap after the deletion, it may have been created and deleted again.
     pub fn may_be_outdated(&self, cluster: &Cluster<'_>) -> bool {
-        let precedes_gap = cluster.past.versions.gaps().any(|(last, _)| last >= self.intact_at());
-        self.intact.is_some() && precedes_gap && !cluster.exists(self.name)
+        let is_gone_by = |revision| self.ended_by.is_some_and(|end| end <= revision);
+        let may_have_successor = cluster.past.versions.gaps().any(|(_, next)| is_gone_by(next));
+        let is_uncertain = !self.is_exact() || may_have_successor;
+        self.intact.is_some() && is_uncertain && !cluster.exists(self.name)
     }
 }
 

@@ -332,7 +332,9 @@ fn object_that_may_have_had_a_successor_in_a_gap_is_left_out() {
         }
     }
     store.server.client().call(&compact(store.pause()));
-    store.run(&format!("undo secret shop/db --yes --backup {place}")).failure(1, "left out");
+    store
+        .run(&format!("undo secret shop/db --yes --backup {place}"))
+        .failure(1, "not everything is back");
     assert!(store.get(SECRET).is_null());
 }
 
