@@ -83,16 +83,18 @@ impl Keyring {
     /// The keys with which the API server reads `resource` of the API `group`. It writes with the
     /// first. Those of another resource may have the same names.
     pub fn keys_for(&self, resource: &str, group: &str) -> Vec<Key> {
-        // The name of a custom resource has its group already. A pattern without one means the core
-        // group, so `deployments` covers nothing.
+        // The name of a custom resource has its group already.
         let plural = resource.split('.').next().unwrap_or_default();
-        let qualified = format!("{plural}.{group}");
-        let covers = |pattern: &String| match pattern.strip_prefix("*.") {
-            Some(rest) => rest == "*" || rest == group,
-            None => *pattern == qualified || group.is_empty() && pattern == resource,
+        let keys_of = |wanted: (&str, &str)| {
+            // A pattern without a group means the core one, so `deployments` covers nothing.
+            let is_wanted =
+                |pattern: &String| pattern.split_once('.').unwrap_or((pattern, "")) == wanted;
+            let rules = self.rules.iter().filter(|rule| rule.resources.iter().any(is_wanted));
+            Vec::from_iter(rules.flat_map(|rule| rule.keys.clone()))
         };
-        let rule = self.rules.iter().find(|rule| rule.resources.iter().any(covers));
-        rule.map_or(vec![Key::identity()], |rule| rule.keys.clone())
+        // The most specific pattern counts, with all the rules that have it.
+        let mut by_pattern = [(plural, group), ("*", group), ("*", "*")].into_iter().map(keys_of);
+        by_pattern.find(|keys| !keys.is_empty()).unwrap_or_else(|| vec![Key::identity()])
     }
 
     /// The configured provider whose prefix the `stored` value has.
@@ -303,13 +305,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_matching_rule_names_the_providers() {
+    fn most_specific_pattern_names_the_providers() {
         let file = "resources:
 - {resources: [secrets, deployments.apps, jobs, bags.example.com], providers: [{aescbc: {keys: [{name: a}, {name: b}]}, identity: null}, {identity: {}}]}
+- {resources: [secrets], providers: [{aesgcm: {keys: [{name: c}]}}]}
 - {resources: ['*.example.com', '*.'], providers: [{kms: {apiVersion: v2, name: vault}}]}";
         let keyring = Keyring::parse(file).unwrap();
         for (resource, group, expected) in [
-            ("secrets", "", "aescbc:v1:a aescbc:v1:b identity"),
+            ("secrets", "", "aescbc:v1:a aescbc:v1:b identity aesgcm:v1:c"),
             ("deployments", "apps", "aescbc:v1:a aescbc:v1:b identity"),
             ("bags.example.com", "example.com", "aescbc:v1:a aescbc:v1:b identity"),
             ("configmaps", "", "kms:v2:vault"),
