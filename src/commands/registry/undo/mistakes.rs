@@ -39,9 +39,10 @@ pub struct Mistake {
     pub undone_from: i64,
     /// The controllers that had seen it deleted nothing after this revision.
     pub controllers_stopped_by: i64,
-    /// Some of its objects [may be outdated](Deletion::may_be_outdated), and stay out because the
-    /// operator has named no moment.
-    pub withholds_outdated: bool,
+    /// The operator has named no moment, which would decide between several values of an object. So
+    /// the last of several with one name returns, and one that [may be
+    /// outdated](Deletion::may_be_outdated) stays out.
+    pub wants_last_values: bool,
     /// The released volumes whose files the operator has given up.
     pub abandoned_volumes: BTreeSet<Name>,
     /// The state of the files of each deleted volume that its claims had.
@@ -62,7 +63,7 @@ impl Mistake {
             begun_by: all().map(|root| root.begun_by).min()?,
             undone_from: i64::MAX,
             controllers_stopped_by: i64::MAX,
-            withholds_outdated: false,
+            wants_last_values: false,
             abandoned_volumes: BTreeSet::new(),
             files: FileStates::new(),
         })

@@ -164,7 +164,7 @@ impl UndoCommand<'_> {
 
     fn undo(&mut self, mistake: &mut Mistake, since: Option<At>) -> Result<()> {
         let view = self.cluster.past.view;
-        mistake.withholds_outdated = since.is_none() && has_outdated(&self.cluster, mistake);
+        mistake.wants_last_values = since.is_none() && has_rival_values(&self.cluster, mistake);
         let mut plane = ControlPlane::survey(&mut self.source, view)?;
         if is_noted(since) || is_noted(Some(At::Revision(mistake.intact_at))) {
             plane.is_interrupted = true;
@@ -299,14 +299,19 @@ fn is_noted(since: Option<At>) -> bool {
     }
 }
 
-/// Whether the last value of an object of `mistake` may lie in a gap.
-fn has_outdated(cluster: &Cluster<'_>, mistake: &Mistake) -> bool {
-    // Finding the deletions is expensive, and most histories have no gap.
-    if cluster.past.versions.gaps().next().is_none() {
+/// Whether an object of `mistake` may have had a later value, in a gap or as another object of the
+/// same name.
+fn has_rival_values(cluster: &Cluster<'_>, mistake: &Mistake) -> bool {
+    let versions = &cluster.past.versions;
+    let was_recreated = |name: &Name| versions.generations(name).nth(1).is_some();
+    // Finding the deletions is expensive, and most histories have neither.
+    if versions.gaps().next().is_none() && !versions.names().any(was_recreated) {
         return false;
     }
     let deletions = deletions::find(cluster);
-    mistake.members(&deletions).iter().any(|member| member.may_be_outdated(cluster))
+    let members = mistake.members(&deletions);
+    members.iter().any(|member| member.may_be_outdated(cluster))
+        || members.array_windows().any(|[old, new]| old.name == new.name && old.uid != new.uid)
 }
 
 fn server(source: &mut Source) -> &mut Server {

@@ -118,7 +118,7 @@ impl<'c> UndoPlan<'c> {
     ) -> UndoPlan<'c> {
         let members = mistake.members(deletions);
         let mut plan = UndoPlan::default();
-        let mut states = plan.classify(cluster, deletions, &members);
+        let mut states = plan.classify(cluster, deletions, mistake, &members);
         plan.add_volumes(cluster, deletions, &mut states.wanted);
         plan.add_workloads(cluster, &states);
         let candidates = plan.admit(cluster, deletions, mistake, &states);
@@ -230,6 +230,7 @@ impl<'c> UndoPlan<'c> {
         &mut self,
         cluster: &Cluster<'_>,
         deletions: &'d [Deletion<'c>],
+        mistake: &Mistake,
         members: &[&'d Deletion<'c>],
     ) -> States<'d, 'c> {
         let mut states = States::default();
@@ -263,6 +264,7 @@ impl<'c> UndoPlan<'c> {
                     );
                 }
                 Some(_) if cluster.exists(name) => _ = self.replaced.insert(name),
+                Some(_) if mistake.wants_last_values => _ = states.wanted.insert(name, deletion),
                 Some(_) => _ = states.wanted.entry(name).or_insert(deletion),
             }
         }
@@ -613,7 +615,7 @@ fn withheld_outdated<'c>(
     mistake: &Mistake,
     wanted: &DeletionsByName<'_, 'c>,
 ) -> BTreeMap<&'c Name, Refusal> {
-    if !mistake.withholds_outdated {
+    if !mistake.wants_last_values {
         return BTreeMap::new();
     }
     let refusal = report::lies_in_gap(mistake, cluster.past.view);

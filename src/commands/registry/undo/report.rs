@@ -360,9 +360,9 @@ pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
 }
 
 /// The command that continues the undo of `mistake`. It names no moment if that would bring back
-/// the outdated values that this undo withholds.
+/// earlier values than this undo does.
 pub fn repeat_command(mistake: &Mistake, view: &View) -> String {
-    if mistake.withholds_outdated {
+    if mistake.wants_last_values {
         command_without_moment(mistake, view)
     } else {
         command_with_moment(mistake, view)

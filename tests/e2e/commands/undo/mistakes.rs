@@ -358,3 +358,17 @@ fn mistake_from_before_the_key_history_is_unfinished_without_the_backups() {
     let advice = advice.lines().next().unwrap();
     store.undo(&format!("{advice} --backup {place}"), "secrets/shop/db");
 }
+
+#[test]
+fn last_of_two_objects_with_one_name_returns() {
+    const SECRET: &str = "secrets/shop/db";
+    let store = Store::start();
+    let secret = |password| json!({"metadata": {"uid": password}, "data": {"password": password}});
+    store.put(SECRET, secret("old"));
+    store.pause();
+    store.delete(SECRET);
+    store.put(SECRET, secret("new"));
+    store.delete_shop();
+    store.undo("namespace shop", &format!("namespaces/shop {SECRET}"));
+    assert_eq!(store.get(SECRET)["data"]["password"], "new");
+}
