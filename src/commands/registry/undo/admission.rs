@@ -78,7 +78,7 @@ use serde_json::{Value, json};
 
 use super::super::export::{is_managed, remove, set, unbind_claim};
 use super::super::fields::{items, text};
-use super::super::lifecycle::{has_finished, is_reclaimed, is_terminating};
+use super::super::lifecycle::{has_finished, helm_record, is_reclaimed, is_terminating};
 use super::super::names::{self, CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
 use super::addresses::{self, Address};
@@ -89,6 +89,8 @@ use super::rescue::rescued_value;
 
 /// The length of a UUID without its last group.
 const UID_STEM: usize = 24;
+/// The contents of a Secret or a ConfigMap.
+const DATA_FIELDS: [&str; 2] = ["data", "binaryData"];
 const NO_VALUE: &str = "no value from before the deletion is left";
 const UNFINISHED: &str = "the work would start again from the beginning";
 
@@ -236,6 +238,7 @@ impl<'a, 'c> Admission<'a, 'c> {
             }
             "pods" => Some(as_new_pod(object, deletion.begun_by)),
             "cronjobs" if !deletion.is_exact() => self.with_missed_runs(object, deletion),
+            "secrets" | "configmaps" => self.with_last_data(object, deletion),
             CLAIMS => self.bind(object, put.until, &mut candidate.needs)?,
             "services" => {
                 candidate.addresses = self.reserve(name, &object)?;
@@ -268,6 +271,30 @@ impl<'a, 'c> Admission<'a, 'c> {
             }
         }
         rescued_value(cluster, &mut self.formats, deletion, &|reference| kept.contains(&reference))
+    }
+
+    /// Returns `object` with the data that it got while it was terminating, if that differs. Other
+    /// changes from that time are the work of its finalizers, or of `helm uninstall`.
+    fn with_last_data(&self, mut object: Value, deletion: &Deletion<'c>) -> Option<Value> {
+        let name = deletion.name;
+        let mut generations = self.cluster.past.versions.generations(name);
+        let put = generations.find(|generation| generation.gone_by == deletion.ended_by)?.last();
+        if Some(put.revision) == deletion.intact.map(|intact| intact.revision)
+            || helm_record(name).is_some()
+        {
+            return None;
+        }
+        let last = self.cluster.object(name, put);
+        if last.is_null() || DATA_FIELDS.iter().all(|field| object[field] == last[field]) {
+            return None;
+        }
+        for field in DATA_FIELDS {
+            match last.get(field) {
+                Some(data) => object[field] = data.clone(),
+                None => _ = object.as_object_mut()?.remove(field),
+            }
+        }
+        Some(object)
     }
 
     /// Old records would pass for the history of a release that has been installed again.

@@ -192,3 +192,19 @@ fn next_undo_replaces_the_blank_account_that_an_interrupted_one_left() {
         assert_says(&store.undo("-n shop", ""), &["Nothing is left"]);
     }
 }
+
+#[test]
+fn secret_keeps_the_data_that_it_got_while_it_was_terminating() {
+    const SECRET: &str = "secrets/shop/db";
+    let store = Store::start();
+    store.put(SECRET, json!({"metadata": {"finalizers": ["a"]}, "data": {"password": "old"}}));
+    store.terminate(SECRET);
+    let mut edited = store.get(SECRET);
+    edited["data"]["password"] = "new".into();
+    store.put(SECRET, edited);
+    store.delete(SECRET);
+    store.undo("secret shop/db", SECRET);
+    let secret = store.get(SECRET);
+    assert_eq!(secret["data"]["password"], "new");
+    assert!(secret["metadata"]["deletionTimestamp"].is_null(), "{secret}");
+}
