@@ -83,7 +83,7 @@ use super::super::names::{self, CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
 use super::addresses::{self, Address};
 use super::cluster::{Cluster, uid};
-use super::deletions::{Deletion, records_beside, runs_once};
+use super::deletions::{Deletion, records_beside, runs_once, token_account};
 use super::formats::{CustomTypes, Formats, encode};
 use super::rescue::rescued_value;
 
@@ -337,7 +337,8 @@ impl<'a, 'c> Admission<'a, 'c> {
 
     fn needs(&mut self, name: &Name, object: &Value) -> Result<Vec<(&'c Name, Need)>, Refusal> {
         let mut needs = self.foundations(name, object)?;
-        for reference in items(&object["metadata"]["ownerReferences"]) {
+        let references = items(&object["metadata"]["ownerReferences"]);
+        for reference in references.iter().chain(&token_account(name, object)) {
             let missing = || {
                 format!(
                     "the owner, {} {}, is gone or was created again",

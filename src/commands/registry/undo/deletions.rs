@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::super::fields::{items, text};
 use super::super::lifecycle::{
@@ -27,8 +27,6 @@ const RECREATED: [&str; 6] =
 /// The labels of objects that a controller maintains without owning them.
 const MAINTAINED_LABELS: [&str; 2] =
     ["kube-aggregator.kubernetes.io/automanaged", "svccontroller.k3s.cattle.io/svcname"];
-/// Names the ServiceAccount of a token's Secret.
-const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
 
 /// The end of one object. It may still be in progress.
 pub struct Deletion<'c> {
@@ -221,8 +219,31 @@ pub fn is_derived(cluster: &Cluster<'_>, name: &Name, object: &Value) -> bool {
             .last_known(&Name::new("services", &name.namespace, &name.name))
             .is_some_and(has_selector),
         VOLUMES => is_reclaimed(object),
-        _ => is_namespace_default(name, object),
+        _ => is_namespace_default(name, object) && !has_token(cluster, name, object),
     }
+}
+
+/// A reference to the ServiceAccount whose token `object` is. Kubernetes deletes a token whose
+/// account is gone or has another UID, as it does a dependent without its owner.
+pub fn token_account(name: &Name, object: &Value) -> Option<Value> {
+    let annotations = &object["metadata"]["annotations"];
+    let account = annotations.get("kubernetes.io/service-account.name")?;
+    let uid = annotations.get("kubernetes.io/service-account.uid")?;
+    let is_token =
+        name.resource == "secrets" && object["type"] == "kubernetes.io/service-account-token";
+    is_token.then(|| json!({"kind": "ServiceAccount", "name": account, "uid": uid}))
+}
+
+/// Whether `object` is a ServiceAccount that a token needs.
+fn has_token(cluster: &Cluster<'_>, name: &Name, object: &Value) -> bool {
+    let is_own_token = |secret: &Name| {
+        let account = cluster.last_known(secret).and_then(|token| token_account(secret, &token));
+        account.is_some_and(|account| account["uid"] == uid(object))
+    };
+    let names = cluster.past.versions.names_from(Name::new("secrets", &name.namespace, ""));
+    let mut secrets =
+        names.take_while(|other| other.resource == "secrets" && other.namespace == name.namespace);
+    name.resource == "serviceaccounts" && secrets.any(is_own_token)
 }
 
 /// Sets [`Deletion::is_replaced`] for the deletions of one name. Those after the present object's
@@ -318,7 +339,7 @@ fn deletion_of<'c>(
             .map(|owner| text(&owner["uid"]).to_owned())
             .collect(),
         release: release_of(name, &object),
-        account: object["metadata"]["annotations"][ACCOUNT_ANNOTATION].as_str().map(str::to_owned),
+        account: token_account(name, &object).map(|account| text(&account["name"]).to_owned()),
         tags: gitops::tags(&object, ended_release),
         managed_tags: gitops::managed_tags(name, &object),
     })

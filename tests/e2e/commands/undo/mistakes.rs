@@ -300,11 +300,10 @@ fn dependents_of_ignored_objects_are_ignored_except_claims() {
 #[test]
 fn service_and_account_return_with_what_kubernetes_has_deleted_after_them() {
     let store = Store::start();
-    let token = json!({"metadata": {"annotations": {"kubernetes.io/service-account.name": "ci"}}});
     store.put("services/specs/shop/nas", json!({"spec": {"clusterIP": "None"}}));
     store.put("services/endpoints/shop/nas", json!({}));
     store.put("serviceaccounts/shop/ci", json!({}));
-    store.put("secrets/shop/ci-token", token);
+    store.put("secrets/shop/ci-token", token_of("ci"));
     for (named, paths) in [
         ("service shop/nas", "services/specs/shop/nas services/endpoints/shop/nas"),
         ("serviceaccount shop/ci", "serviceaccounts/shop/ci secrets/shop/ci-token"),
@@ -371,4 +370,31 @@ fn last_of_two_objects_with_one_name_returns() {
     store.delete_shop();
     store.undo("namespace shop", &format!("namespaces/shop {SECRET}"));
     assert_eq!(store.get(SECRET)["data"]["password"], "new");
+}
+
+/// The Secret with a token of that ServiceAccount in `shop`.
+fn token_of(account: &str) -> Value {
+    let annotations = json!({
+        "kubernetes.io/service-account.name": account,
+        "kubernetes.io/service-account.uid": format!("serviceaccounts/shop/{account}"),
+    });
+    json!({"metadata": {"annotations": annotations}, "type": "kubernetes.io/service-account-token"})
+}
+
+#[test]
+fn token_returns_only_with_its_own_account() {
+    const BOTH: &str = "serviceaccounts/shop/default secrets/shop/token";
+    let store = Store::start();
+    store.put("serviceaccounts/shop/default", json!({}));
+    store.put("secrets/shop/token", token_of("default"));
+    store.delete_shop();
+    store.undo("-n shop", &format!("namespaces/shop {BOTH}"));
+
+    store.pause();
+    store.delete(BOTH);
+    store.put("serviceaccounts/shop/default", json!({"metadata": {"uid": "another"}}));
+    assert_says(
+        &store.undo("-n shop", ""),
+        &["ServiceAccount default, is gone or was created again"],
+    );
 }
