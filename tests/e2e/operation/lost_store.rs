@@ -170,9 +170,12 @@ fn system_restore_takes_a_newer_copy_and_no_other_store_replaces_it() {
     site.ok("bramble backup --off --yes; bramble put /registry/secrets/late 1");
     end_k3s_process(&site, "stop");
     site.ok(&format!("{LOSE_STORE}; rm /run/service/jobs"));
-    site.prints("bramble restore --dry-run", &["bramble-backup.db.gz"]);
+    for place in ["", "/mnt/usb"] {
+        site.prints(&format!("bramble restore {place} --dry-run"), &["bramble-backup.db.gz"]);
+    }
+    site.prints("bramble restore /mnt/ssd || true", &[&format!("sudo bramble restore {DB}")]);
 
-    site.prints("bramble restore /mnt/usb --yes", &[&format!("sudo bramble restore {DB}")]);
+    site.ok("bramble restore $(ls /mnt/usb/bramble/*.gz | tail -n 1) --yes");
     site.ok("systemctl start k3s; bramble backup --refresh-files");
     assert!(!is_copied(&site, "/registry/secrets/late"));
     let aside = format!("sudo bramble restore {DB}/bramble-backup.old-1");

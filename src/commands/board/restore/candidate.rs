@@ -94,46 +94,43 @@ impl Candidate {
         }
     }
 
-    /// Takes the snapshot in k3s's `server/db` instead if that is newer, as after an outage of the
-    /// backup disk. If the operator has named a place, the plan only offers it.
+    /// Takes the state from the snapshot in k3s's `server/db`, if that is a newer one of the same
+    /// cluster, as after an outage of the backup disk. The carried files still come from the backup.
     pub fn or_newer_copy(
-        mut self,
-        source: &mut Source,
+        self,
         present: &Present,
         request: &RestoreArgs,
         service: &Service,
         reader: &Reader,
     ) -> Result<Candidate> {
-        let is_search = matches!(source, Source::Scheduled(_)) && request.selection().is_empty();
-        let newer = if is_search { k3s_copy::newer_than(self.state.revision) } else { None };
-        let Some(dir) = newer else { return Ok(self) };
-        if request.source.is_some() {
-            self.lines.push(format!(
-                "Note: k3s's server/db has a newer state. To restore that: sudo bramble restore {}",
-                shell_word(&dir)
-            ));
+        let Some(copy) = k3s_copy::find(service) else { return Ok(self) };
+        let is_replaced = copy.is_of_present_store && matches!(present, Present::Intact(_));
+        if copy.revision <= self.state.revision || is_replaced {
             return Ok(self);
         }
-        let copy = Source::at(&dir)?;
-        let ledger = Ledger::default();
-        match Candidate::make(&copy, Ok(None), present, &ledger, request, service, reader) {
-            Ok(Some(mut newer)) => {
-                *source = copy;
-                newer.listed.extend(self.listed);
-                // The snapshot carries no files.
-                if let (Some(new), Some(old)) = (&mut newer.backup, self.backup) {
-                    new.backup.attachments = old.backup.attachments;
-                }
-                Ok(newer)
+        let Source::File(dir, name) = Source::at(&copy.dir)? else { return Ok(self) };
+        let timeline = Timeline { destination: dir, chains: Vec::new() };
+        let newer = Candidate::file(&timeline, &name, None, present, service, reader);
+        let Candidate { backup, state, lines, .. } = newer.map_err(|error| {
+            error.remedy(format!(
+                "That file has the newest state. To do without it: {} --at {}",
+                request.command(),
+                self.state.revision
+            ))
+        })?;
+        let mut checked = backup.expect("a file has a backup");
+        let token_of = |checked: &Checked| -> Result<Option<String>> {
+            let bootstrap = with_progress(|progress| checked.backup.bootstrap(progress))?;
+            Ok(bootstrap.map(|bootstrap| bootstrap.key))
+        };
+        match &self.backup {
+            Some(older) if token_of(older)? == token_of(&checked)? => {
+                checked.backup.attachments = older.backup.attachments.clone();
             }
-            Ok(None) => Ok(self),
-            Err(error) => {
-                let place = shell_word(source.to_string().as_ref());
-                Err(error.remedy(format!(
-                    "That is the newest state. To restore the backups instead: sudo bramble restore {place}"
-                )))
-            }
+            None if copy.is_of_present_store => {}
+            _ => return Ok(self),
         }
+        Ok(Candidate { backup: Some(checked), rolls_forward: false, state, lines, ..self })
     }
 
     /// Describes the present state, the chosen one and the losses.

@@ -36,6 +36,7 @@ use bramble_core::backup::{
     At, BackupFile, Contents, Destination, Identities, Ledger, Source, Staging, Timeline,
     scratch_dir,
 };
+use bramble_core::escape::shell_word;
 
 use super::machine::store::Store;
 use super::model::backups::k3s_copy;
@@ -165,14 +166,26 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         }
         checked => checked?,
     }
-    let Some(candidate) =
-        Candidate::make(&source, timeline, &present, &ledger, request, service, reader)?
-    else {
+    let is_search = matches!(source, Source::Scheduled(_)) && request.selection().is_empty();
+    let made = Candidate::make(&source, timeline, &present, &ledger, request, service, reader);
+    if is_search
+        && made.is_err()
+        && !matches!(present, Present::Intact(_))
+        && let Some(copy) = k3s_copy::find(service)
+    {
+        println_escaped!(
+            "k3s's server/db has a backup too. To use that: sudo bramble restore {}",
+            shell_word(&copy.dir)
+        );
+    }
+    let Some(mut candidate) = made? else {
         report::print_problem();
         let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
         return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
     };
-    let candidate = candidate.or_newer_copy(&mut source, &present, request, service, reader)?;
+    if is_search {
+        candidate = candidate.or_newer_copy(&present, request, service, reader)?;
+    }
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
     let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);

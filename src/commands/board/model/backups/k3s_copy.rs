@@ -133,9 +133,19 @@ fn dir_with_snapshot() -> Option<PathBuf> {
     K3S_COPIES.iter().any(|name| dir.join(name).is_file()).then_some(dir)
 }
 
-/// That directory, if its snapshot is of a later revision than `revision`.
-pub fn newer_than(revision: i64) -> Option<PathBuf> {
-    dir_with_snapshot().filter(|dir| Note::read(dir).is_ok_and(|note| note.revision > revision))
+/// The snapshot in k3s's `server/db`.
+pub struct K3sCopy {
+    pub dir: PathBuf,
+    /// Its revision is at least this one. 0 if that is not recorded.
+    pub revision: i64,
+    pub is_of_present_store: bool,
+}
+
+pub fn find(service: &Service) -> Option<K3sCopy> {
+    let dir = dir_with_snapshot()?;
+    let Note { revision, store, .. } = Note::read(&dir).unwrap_or_default();
+    let is_of_present_store = !store.is_empty() && store == store_id(service);
+    Some(K3sCopy { dir, revision, is_of_present_store })
 }
 
 /// The directory with the snapshot that was last set aside, if there is one.
