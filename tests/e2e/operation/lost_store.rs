@@ -185,6 +185,24 @@ fn system_restore_takes_a_newer_copy_and_no_other_store_replaces_it() {
 }
 
 #[test]
+fn system_old_image_keeps_a_newer_copy_that_is_unpacked_over_it() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let stores = "/var/lib/bramble/. /var/lib/bramble-backups/.";
+    site.ok(&format!(
+        "systemctl stop bramble; tar -cf image.tar {stores}; systemctl start bramble"
+    ));
+    site.ok("bramble put /registry/secrets/late 1");
+    end_k3s_process(&site, "stop");
+    site.ok("rm /run/service/jobs; systemctl stop bramble; rm -r /var/lib/bramble/member /var/lib/bramble-backups/*");
+    site.ok("tar -C / -xf image.tar; systemctl start bramble; systemctl start k3s");
+    site.ok("for n in 1 2 3; do bramble put other $n; done; bramble backup");
+    site.prints("bramble restore", &[&format!("sudo bramble restore {DB}/bramble-backup.old-1")]);
+    site.ok(&format!(
+        "bramble registry ls --backup {DB}/bramble-backup.old-1/bramble-backup.db.gz | grep late"
+    ));
+}
+
+#[test]
 fn system_copy_is_chosen_by_its_note_and_dated_by_its_contents() {
     let Some(site) = Start::Switched.boot() else { return };
     // A Lease in protobuf, which was last renewed on 2026-01-02.

@@ -94,8 +94,8 @@ impl Candidate {
         }
     }
 
-    /// Takes the state from the snapshot in k3s's `server/db`, if that is a newer one of the same
-    /// cluster, as after an outage of the backup disk. The carried files still come from the backup.
+    /// Takes the state from the snapshot in k3s's `server/db`, if that continues the chosen
+    /// one, as after an outage of the backup disk. The carried files still come from the backup.
     pub fn or_newer_copy(
         self,
         present: &Present,
@@ -104,8 +104,14 @@ impl Candidate {
         reader: &Reader,
     ) -> Result<Candidate> {
         let Some(copy) = k3s_copy::find(service) else { return Ok(self) };
-        let is_replaced = copy.is_of_present_store && matches!(present, Present::Intact(_));
-        if copy.revision <= self.state.revision || is_replaced {
+        // Revisions order only the states of one history. An intact store has just lost against the
+        // backups, and its own copy loses with it.
+        let continues = match &self.file {
+            _ if copy.is_of_present_store && matches!(present, Present::Intact(_)) => false,
+            Some(file) => copy.taken_after == file.name,
+            None => copy.is_of_present_store,
+        };
+        if !continues || copy.revision <= self.state.revision {
             return Ok(self);
         }
         let Source::File(dir, name) = Source::at(&copy.dir)? else { return Ok(self) };
@@ -119,16 +125,8 @@ impl Candidate {
             ))
         })?;
         let mut checked = backup.expect("a file has a backup");
-        let token_of = |checked: &Checked| -> Result<Option<String>> {
-            let bootstrap = with_progress(|progress| checked.backup.bootstrap(progress))?;
-            Ok(bootstrap.map(|bootstrap| bootstrap.key))
-        };
-        match &self.backup {
-            Some(older) if token_of(older)? == token_of(&checked)? => {
-                checked.backup.attachments = older.backup.attachments.clone();
-            }
-            None if copy.is_of_present_store => {}
-            _ => return Ok(self),
+        if let Some(older) = &self.backup {
+            checked.backup.attachments = older.backup.attachments.clone();
         }
         Ok(Candidate { backup: Some(checked), rolls_forward: false, state, lines, ..self })
     }
@@ -379,12 +377,14 @@ fn describe_present(present: &Present) -> String {
 
 fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()> {
     println_escaped!("{}", describe_present(present));
-    println_lossy!("Nothing to restore: the present store is the newest good state.");
-    if let Some(dir) = k3s_copy::last_set_aside() {
-        println_escaped!(
-            "To return to an earlier store: sudo bramble restore {}",
+    let foreign = k3s_copy::find(service).filter(|copy| !copy.is_of_present_store);
+    match foreign.map(|copy| copy.dir).or_else(|| k3s_copy::set_aside_dirs().pop()) {
+        None => println_lossy!("Nothing to restore: the present store is the newest good state."),
+        Some(dir) => println_escaped!(
+            "Nothing to restore from the backups. k3s's server/db has a state that this store has not written. To see its age, \
+             and take it: sudo bramble restore {}",
             shell_word(&dir)
-        );
+        ),
     }
     if Unit::query()?.is_stopped() {
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");

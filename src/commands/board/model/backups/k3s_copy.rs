@@ -12,10 +12,10 @@
 //! give the owner's job the carried keys, which k3s's own database never had. The snapshot is
 //! encrypted if the backups are. Only a later state of the same store replaces it.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bramble_core::backup::{
     Compression, Destination, Encoding, K3S_COPIES, K3S_NOTE, Ledger, Recipient, SnapshotWriter,
@@ -66,12 +66,13 @@ enum Occasion {
 }
 
 /// What [`K3S_NOTE`] says about the snapshot. A field that the file lacks is empty or 0.
-#[derive(Default)]
+///
+/// The `member` directory keeps the same file. The snapshot is that of the present store only while
+/// both agree, which a restore, a fresh start, an old image of the card or an unpacked archive ends.
+#[derive(Default, PartialEq, Eq)]
 struct Note {
     /// The scheduled backup after which it was taken.
     taken_after: String,
-    /// See [`store_id`].
-    store: String,
     /// The store's revision just before it was taken.
     revision: i64,
     /// See [`objects::digest`]. Empty if an object changed meanwhile.
@@ -84,20 +85,27 @@ impl Note {
         let field = |label| text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or("");
         Ok(Note {
             taken_after: field("Taken after: ").to_owned(),
-            store: field("Store: ").to_owned(),
             revision: field("Revision: ").parse().unwrap_or(0),
             digest: field("Objects: ").to_owned(),
         })
     }
 
+    /// Whether the store of `service` has written this note.
+    fn is_of(&self, service: &Service) -> bool {
+        self.revision > 0 && Note::read(&service.config.dirs().member).is_ok_and(|own| own == *self)
+    }
+
     /// Writes the note for the snapshot at `path`.
-    fn write(&self, path: &Path) -> Result<()> {
-        let Note { taken_after, store, revision, digest } = self;
+    fn write(&self, path: &Path, service: &Service) -> Result<()> {
+        let Note { taken_after, revision, digest } = self;
         let file = path.file_name().unwrap_or_default().display();
         let text = format!(
-            "{PREAMBLE}File: {file}\nTaken after: {taken_after}\nStore: {store}\nRevision: {revision}\nObjects: {digest}\n"
+            "{PREAMBLE}File: {file}\nTaken after: {taken_after}\nRevision: {revision}\nObjects: {digest}\n"
         );
-        folder::write_private(path.with_file_name(K3S_NOTE), &text)
+        folder::write_private(path.with_file_name(K3S_NOTE), &text)?;
+        let member = service.config.dirs().member;
+        // A restore may have moved the store aside meanwhile.
+        if member.is_dir() { folder::write(member.join(K3S_NOTE), &text) } else { Ok(()) }
     }
 }
 
@@ -138,21 +146,34 @@ pub struct K3sCopy {
     pub dir: PathBuf,
     /// Its revision is at least this one. 0 if that is not recorded.
     pub revision: i64,
+    /// The name of the last scheduled backup before it.
+    pub taken_after: String,
     pub is_of_present_store: bool,
 }
 
 pub fn find(service: &Service) -> Option<K3sCopy> {
     let dir = dir_with_snapshot()?;
-    let Note { revision, store, .. } = Note::read(&dir).unwrap_or_default();
-    let is_of_present_store = !store.is_empty() && store == store_id(service);
-    Some(K3sCopy { dir, revision, is_of_present_store })
+    let note = Note::read(&dir).unwrap_or_default();
+    let is_of_present_store = note.is_of(service);
+    Some(K3sCopy {
+        dir,
+        revision: note.revision,
+        taken_after: note.taken_after,
+        is_of_present_store,
+    })
 }
 
-/// The directory with the snapshot that was last set aside, if there is one.
-pub fn last_set_aside() -> Option<PathBuf> {
-    let dir = dir_with_snapshot()?;
-    let numbered = (1..).map(|number| dir.join(format!("{ASIDE_PREFIX}.old-{number}")));
-    numbered.take_while(|dir| dir.is_dir()).last()
+/// The directories with the snapshots that were set aside, oldest first.
+pub fn set_aside_dirs() -> Vec<PathBuf> {
+    let Ok(k3s) = Installation::read() else { return Vec::new() };
+    let entries =
+        fs::read_dir(k3s.settings.server_dir().join("db")).into_iter().flatten().flatten();
+    let numbered = entries.filter_map(|entry| {
+        let name = entry.file_name();
+        let number = name.to_str()?.strip_prefix(ASIDE_PREFIX)?.strip_prefix(".old-")?;
+        Some((number.parse::<u32>().ok()?, entry.path()))
+    });
+    BTreeMap::from_iter(numbered).into_values().collect()
 }
 
 /// k3s's `server/db`, if it has a snapshot and the board knows of no other saved state, as after the
@@ -204,10 +225,10 @@ fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
     let ledger = Ledger::load(&service.config.dirs().member);
     let mut note = Note {
         taken_after: ledger.last.map_or("no scheduled backup".into(), |last| last.name),
-        store: store_id(service),
         ..Note::default()
     };
-    let is_outdated = previous.store != note.store || previous.taken_after != note.taken_after;
+    let is_own = previous.is_of(service);
+    let is_outdated = !is_own || previous.taken_after != note.taken_after;
     if occasion == Occasion::Routine && !is_outdated && !is_due(service, &k3s, &path, &previous)? {
         return Ok(());
     }
@@ -231,7 +252,7 @@ fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
         Some(store) => store.stats.current,
         None => service.local_status().map_err(failure)?.header.unwrap_or_default().revision,
     };
-    if previous.store != note.store || previous.revision > note.revision {
+    if !is_own {
         set_aside(&dir)?;
     }
     if let Some(store) = stopped {
@@ -245,16 +266,7 @@ fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
         }
     }
     folder::remove(outdated)?;
-    note.write(&path)
-}
-
-/// Tells the present store from any that a restore, a move or a fresh start has put in its place.
-/// Each has its own `member` directory.
-fn store_id(service: &Service) -> String {
-    let Ok(dir) = fs::metadata(service.config.dirs().member) else { return String::new() };
-    // A new card may reuse the inode's number. The time is only part of a name.
-    let created = dir.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    format!("{:x}-{:x}", dir.ino(), created.unwrap_or_default().as_nanos())
+    note.write(&path, service)
 }
 
 /// Keeps a snapshot that the present store does not continue, because it may be the last copy of
