@@ -245,6 +245,22 @@ fn system_backup_in_k3s_database_directory_is_encrypted_like_the_others() {
     site.ok(&format!("bramble backup --recipient {PUBLIC_KEY}; bramble backup --refresh-files"));
     site.ok(&format!("test ! -e {DB}/bramble-backup.db.gz"));
     site.run(&format!("bramble snapshot status {DB}")).failure(1, "--identity");
+
+    // The copy has its own recipients, whatever keys the owner tries. A plain one is named.
+    site.ok(&format!(
+        "mkdir {DB}/bramble-backup.old-7; touch {DB}/bramble-backup.old-7/bramble-backup.db.gz"
+    ));
+    site.ok("age-keygen -o new.txt; age-keygen -o leaked.txt");
+    let encrypt =
+        format!("bramble backup --recipient {PUBLIC_KEY} --recipient $(age-keygen -y new.txt)");
+    site.prints(&encrypt, &["bramble-backup.old-7/bramble-backup.db.gz"]);
+    site.ok(&format!("cp -r {DB} copy; cp /var/lib/rancher/k3s/server/token ."));
+    wipe_card(&site, 1);
+    site.ok("install -D token /var/lib/rancher/k3s/server/token");
+    site.ok("bramble restore copy --identity leaked.txt --identity new.txt --yes");
+    let status = site.ok("bramble status -w json || true");
+    let leaked = site.ok("age-keygen -y leaked.txt");
+    assert!(status.contains(PUBLIC_KEY) && !status.contains(leaked.trim()), "{status}");
 }
 
 #[test]

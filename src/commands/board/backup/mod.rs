@@ -226,6 +226,7 @@ impl BackupArgs {
                 && !recipients.is_empty()
             {
                 remaining::print_plain_files(destination);
+                remaining::print_plain_k3s_copies();
             }
             volumes.iter().try_for_each(|volumes| volumes.apply(agreement))?;
         }

@@ -1,7 +1,8 @@
 //! Names the boards and the files that a change of this board's encryption has not reached.
 
-use bramble_core::backup::{Destination, log_name};
+use bramble_core::backup::{Destination, K3S_COPIES, log_name};
 
+use crate::board::model::backups::k3s_copy;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
 
@@ -39,5 +40,16 @@ pub fn print_plain_files(destination: &Destination) {
     );
     for backup in &plain {
         println_escaped!("  {}", backup.name);
+    }
+}
+
+/// Lists the unencrypted snapshots that were set aside in k3s's `server/db`, which the owner's job
+/// goes on copying.
+pub fn print_plain_k3s_copies() {
+    let [plain, _] = K3S_COPIES;
+    for file in k3s_copy::set_aside_dirs().iter().map(|dir| dir.join(plain)) {
+        if file.is_file() {
+            println_escaped!("Warning: {} is an unencrypted backup too.", file.display());
+        }
     }
 }

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::{
-    Compression, Destination, Encoding, K3S_COPIES, K3S_NOTE, Ledger, Recipient, SnapshotWriter,
-    Target, Verifier, is_missing, save,
+    Attachments, Compression, Destination, Encoding, K3S_COPIES, K3S_NOTE, Ledger, Recipient,
+    SnapshotWriter, Target, Verifier, is_missing, save,
 };
 use bramble_core::error::Fault;
 use bramble_core::finding::Finding;
@@ -32,6 +32,7 @@ use super::objects;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, K3S_COPY_ERROR};
 use crate::board::machine::store::{move_files_aside, open_stopped};
 use crate::board::machine::{disks, folder};
+use crate::board::model::description::{BackupTarget, ServiceRecord};
 use crate::board::model::k3s::installation::Activity;
 use crate::board::model::k3s::{Installation, K3sFacts, Role, Settings, State, StoreKind, state};
 use crate::board::model::remote::membership::describe;
@@ -301,7 +302,13 @@ fn create(service: &Service, path: &Path, store_bytes: u64) -> Result<SnapshotWr
     }
     let recipients = service.recipients().split_terminator(',').map(str::parse);
     let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(failure)?;
-    let encoding = Encoding { compression: Compression::Gzip, recipients, ..Encoding::default() };
+    // A restore of this file alone must go on with the same recipients.
+    let backups =
+        BackupTarget { recipients: service.recipients().to_owned(), ..BackupTarget::default() };
+    let attachments =
+        Attachments::new(ServiceRecord { backups, ..ServiceRecord::default() }.to_file()?)?;
+    let encoding =
+        Encoding { compression: Compression::Gzip, recipients, attachments, ..Encoding::default() };
     Ok(SnapshotWriter::new(Target::open(path)?, path, &encoding)?)
 }
 
