@@ -78,6 +78,17 @@ fn system_fresh_switch_declines_the_restore() {
 }
 
 #[test]
+fn system_fresh_switch_moves_the_backups_of_an_earlier_name_aside() {
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok("echo ETCD_NAME=renamed >>/etc/default/bramble; systemctl restart bramble; bramble put a 1; bramble backup");
+    site.ok(
+        "systemctl stop k3s; rm -r /var/lib/rancher /etc/rancher /etc/systemd/system/k3s.service",
+    );
+    site.ok("bramble k3s switch --fresh --yes");
+    assert_eq!(site.ok("find /mnt/usb/bramble -maxdepth 1 -name \"board-*\""), "");
+}
+
+#[test]
 fn system_board_that_has_left_starts_empty_and_can_switch_after_a_purge() {
     let Some(site) = Start::Switched.boot() else { return };
     site.ok(&format!("bramble k3s leave --yes; test -z \"$(find {DB} -name \"bramble-*\")\""));
