@@ -209,7 +209,7 @@ fn system_old_image_keeps_a_newer_copy_that_is_unpacked_over_it() {
     site.ok("for n in 1 2 3; do bramble put other $n; done; bramble backup");
     site.prints("bramble restore", &[&format!("sudo bramble restore {DB}/bramble-backup.old-1")]);
     site.ok(&format!(
-        "bramble registry ls --backup {DB}/bramble-backup.old-1/bramble-backup.db.gz | grep late"
+        "bramble registry ls secrets --backup {DB}/bramble-backup.old-1/bramble-backup.db.gz | grep late"
     ));
 }
 
@@ -230,7 +230,7 @@ fn system_new_card_finds_the_backup_in_the_unpacked_k3s_directories() {
     site.ok("bramble backup; tar -C / -cf k3s.tar etc/rancher var/lib/rancher");
     wipe_card(&site, 1);
     site.ok("tar -C / -xf k3s.tar");
-    site.prints("bramble status || true", &[&format!("sudo bramble restore {DB}")]);
+    site.eventually(&format!("bramble status 2>&1 | grep \"sudo bramble restore {DB}\""));
     site.prints("bramble restore --yes", &["bramble-backup.db.gz"]);
     site.ok("./k3s install");
     site.assert_serves_all();
@@ -265,7 +265,9 @@ fn system_backup_in_k3s_database_directory_is_encrypted_like_the_others() {
     let encrypt =
         format!("bramble backup --recipient {PUBLIC_KEY} --recipient $(age-keygen -y new.txt)");
     site.prints(&encrypt, &["bramble-backup.old-7/bramble-backup.db.gz"]);
-    site.ok(&format!("cp -r {DB} copy; cp /var/lib/rancher/k3s/server/token ."));
+    site.ok(&format!(
+        "bramble backup --refresh-files; cp -r {DB} copy; cp /var/lib/rancher/k3s/server/token ."
+    ));
     wipe_card(&site, 1);
     site.ok("install -D token /var/lib/rancher/k3s/server/token");
     site.ok("bramble restore copy --identity leaked.txt --identity new.txt --yes");

@@ -96,8 +96,10 @@ impl Candidate {
 
     /// Takes the state from the snapshot in k3s's `server/db`, if that continues the chosen
     /// one, as after an outage of the backup disk. The carried files still come from the backup.
+    /// `listed` has the names of all backups at its destination.
     pub fn or_newer_copy(
         self,
+        listed: &[String],
         present: &Present,
         request: &RestoreArgs,
         service: &Service,
@@ -108,7 +110,8 @@ impl Candidate {
         // backups, and its own copy loses with it.
         let continues = match &self.file {
             _ if copy.is_of_present_store && matches!(present, Present::Intact(_)) => false,
-            Some(file) => copy.taken_after == file.name,
+            // The copy may follow a backup at another destination.
+            Some(file) => copy.taken_after == file.name || !listed.contains(&copy.taken_after),
             None => copy.is_of_present_store,
         };
         if !continues || copy.revision <= self.state.revision {
@@ -126,6 +129,14 @@ impl Candidate {
         })?;
         let mut checked = backup.expect("a file has a backup");
         if let Some(older) = &self.backup {
+            let token_of = |checked: &Checked| -> Result<Option<String>> {
+                let bootstrap = with_progress(|progress| checked.backup.bootstrap(progress))?;
+                Ok(bootstrap.map(|bootstrap| bootstrap.key))
+            };
+            // That destination may be another cluster's.
+            if !listed.contains(&copy.taken_after) && token_of(older)? != token_of(&checked)? {
+                return Ok(self);
+            }
             checked.backup.attachments = older.backup.attachments.clone();
         }
         Ok(Candidate { backup: Some(checked), rolls_forward: false, state, lines, ..self })

@@ -167,6 +167,8 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         checked => checked?,
     }
     let is_search = matches!(source, Source::Scheduled(_)) && request.selection().is_empty();
+    let chains = timeline.iter().flatten().flat_map(|timeline| &timeline.chains);
+    let listed = Vec::from_iter(chains.map(|chain| chain.full.name.clone()));
     let made = Candidate::make(&source, timeline, &present, &ledger, request, service, reader);
     if is_search
         && made.is_err()
@@ -184,7 +186,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
     };
     if is_search {
-        candidate = candidate.or_newer_copy(&present, request, service, reader)?;
+        candidate = candidate.or_newer_copy(&listed, &present, request, service, reader)?;
     }
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
