@@ -18,7 +18,7 @@ fn system_undo_uses_the_backups_and_the_key_of_k3s() {
             >/var/lib/rancher/k3s/server/cred/encryption-config.json
         printf k8s:enc:aescbc:v1:a:{} >secret
         echo '{{"metadata":{{"name":"login"}}}}' | openssl enc -aes-256-cbc -K {} -iv {} >>secret
-        bramble put /registry/namespaces/shop {{}} && bramble put {SECRET} <secret && bramble backup && bramble del {SECRET}"#,
+        bramble put /registry/namespaces/shop {{}} && bramble put {SECRET} <secret && bramble del {SECRET} && bramble backup"#,
         "YWFh".repeat(10),
         "a".repeat(16),
         "61".repeat(32),
