@@ -69,7 +69,7 @@ release-check-host: release-prerequisites dist dist-test
 release-check-package: release-prerequisites dist package-test
 # AT keeps the binary of `make dist` from being rebuilt without its commit.
 release-check-system: release-prerequisites dist test-system-slow
-	$(MAKE) test-costs test-kubeadm AT=$(STATIC)
+	$(MAKE) test-costs test-kubeadm AT=$(STATIC) VOLUMES_SCENARIO=provisioner
 release-check-lab release-check-new-card: release-check-%: release-prerequisites dist
 	$(MAKE) soak-$* AT=$(STATIC) LAB_DIR=$(TARGET_DIR)/lab/$*
 # `etcd` begins with `from-etcd`, and CI runs `servers-etcd37`, which needs no Kubernetes. CI runs `manual` with an older Kubernetes.

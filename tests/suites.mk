@@ -59,8 +59,10 @@ BOARD_SUITE = ARMV7_BIN=$(TARGET_DIR)/$(ARMV7_TARGET)/release/bramble ARMV6_BIN=
 test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
 	$(BOARD_SUITE) bookworm-small
 
+# CI has no time to build the real provisioner, so the release check adds that.
+VOLUMES_SCENARIO = volumes
 test-kubeadm: $(if $(AT),,static-dev) ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
-	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo volumes snapshot power-cut
+	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo $(VOLUMES_SCENARIO) snapshot power-cut
 
 test-lab: TASKS = quick-start upgrade grow read-only-card
 test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, and grow it to a cluster over ssh; needs root

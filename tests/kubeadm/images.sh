@@ -69,6 +69,9 @@ pack_busybox_images() {
     pack_image "$work/files/images/pause.tar" '{"Entrypoint": ["/pause"], "StopSignal": "SIGKILL"}' registry.k8s.io/pause:{3.10,3.10.1}
 
     install -D -t "$work/layer" "$cache/files/debian/usr/bin/busybox"
+    # The provisioner's helper Pods run their scripts with it.
+    mkdir "$work/layer/bin"
+    ln -s /busybox "$work/layer/bin/sh"
     pack_image "$work/files/images/web.tar" '{"Cmd": ["/busybox", "httpd", "-f"], "StopSignal": "SIGKILL"}' localhost/web:1
 }
 
@@ -90,6 +93,10 @@ prepare_images() {
     fi
     if [[ " ${*:2}" == *" switch"* || " ${*:2}" == *" wear"* ]]; then
         pack_etcd_image
+    fi
+    if [[ " ${*:2}" == *" provisioner"* ]]; then
+        "$repo/tests/oracle/build.sh" provisioner
+        install -t "$work/files" "$repo/tests/oracle/bin/local-path-provisioner"
     fi
     pack_busybox_images
     install "$1" "$work/files/bramble"

@@ -12,6 +12,7 @@
 # - `undo`: Pods run again after an undo, also of a namespace whose Pods are still ending, and read their retained volume; the
 #   recipes that protect volumes and revert an edit.
 # - `volumes`: The volumes' job saves a database while a Pod writes to it, and one undo returns its deleted namespace with the files.
+# - `provisioner`: The same with k3s's real local-path-provisioner, also while that is still deleting the files.
 # - `snapshot`: A snapshot that is saved in the pod outlives the container; a killed container does not count as a power cut.
 # - `power-cut`: After a reboot without a shutdown, objects are unchanged, revisions are skipped, and Pods run again.
 # - `restore`: A restore under a running kubelet, which must stop the Pod that the snapshot lacks.
@@ -32,7 +33,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../..")
 cache=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}/kubeadm")
-default_scenarios=(init objects undo volumes snapshot power-cut restore join repair bad-card switch switch-three upgrade)
+default_scenarios=(init objects undo volumes provisioner snapshot power-cut restore join repair bad-card switch switch-three upgrade)
 all_scenarios=("${default_scenarios[@]}" wear)
 # shellcheck source=tests/kubeadm/cgroups.sh
 . "$here/cgroups.sh"

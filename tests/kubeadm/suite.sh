@@ -82,6 +82,8 @@ trap '[ $? = 0 ] || report_failure' EXIT
 . "$here/manual.sh"
 # shellcheck source=tests/kubeadm/cluster.sh
 . "$here/cluster.sh"
+# shellcheck source=tests/kubeadm/bank.sh
+. "$here/bank.sh"
 
 ip link add br0 up type bridge
 for scenario; do

@@ -7,6 +7,7 @@
 #   kube       kube-apiserver, kube-controller-manager, kube-scheduler, kubectl 1.38.0 (about 10 minutes)
 #   etcd34, etcd35, etcd36   servers 3.4.13, 3.5.36 and 3.6.8, as sources of migrations (about a minute each)
 #   kine       kine 0.18.0, k3s's SQLite datastore; needs a C compiler (about 5 minutes)
+#   provisioner  local-path-provisioner 0.0.37, which creates and deletes k3s's volumes (about 3 CPU-minutes)
 # Nothing is done when the binaries are up to date: a stamp beside them holds what they were built from.
 set -eu
 
@@ -50,7 +51,7 @@ compile() {
     fi
     echo "oracle: building$binaries"
     for pair in "$@"; do
-        (cd "$here/$name" && CGO_ENABLED=${cgo:-0} GOTOOLCHAIN=local go build -trimpath -ldflags="-s -w $ldflags" -o "$bin/${pair%%=*}" "${pair#*=}") ||
+        (cd "$here/$name" && CGO_ENABLED=${cgo:-0} GOTOOLCHAIN=local go build -trimpath -gcflags="${gcflags:-}" -ldflags="-s -w $ldflags" -o "$bin/${pair%%=*}" "${pair#*=}") ||
             fail "${pair#*=} did not build, see above"
     done
     echo "$digest" >"$bin/.${stamp_name:-$name}"
@@ -103,13 +104,19 @@ kine() (
     compile kine "" kine=github.com/k3s-io/kine
 )
 
+# Most of its code is Kubernetes' client, which compiles sooner without optimisation.
+provisioner() (
+    gcflags="k8s.io/...=-N -l -dwarf=false"
+    compile provisioner "" local-path-provisioner=github.com/rancher/local-path-provisioner
+)
+
 command -v go >/dev/null || fail "go is missing: install Go 1.27 or later (https://go.dev/dl/)"
 mkdir -p "$bin"
 [ $# -gt 0 ] || set -- etcd etcdctl34 benchmark
 for part in "$@"; do
     case $part in
-    etcd | etcdctl34 | benchmark | kube | etcd34 | etcd35 | etcd36 | kine) "$part" ;;
+    etcd | etcdctl34 | benchmark | kube | etcd34 | etcd35 | etcd36 | kine | provisioner) "$part" ;;
     kube-client) kube_client ;;
-    *) fail "unknown part $part; known are etcd, etcdctl34, benchmark, kube-client, kube, etcd34, etcd35, etcd36, kine" ;;
+    *) fail "unknown part $part; known are etcd, etcdctl34, benchmark, kube-client, kube, etcd34, etcd35, etcd36, kine, provisioner" ;;
     esac
 done
