@@ -47,6 +47,30 @@ fn system_damaged_file_withholds_no_other_and_is_saved_again() {
 }
 
 #[test]
+fn system_slow_damaged_file_is_marked_whatever_the_wording() {
+    let Some(site) = boot_claimed() else { return };
+    // The film has several blobs, in a pack of its own.
+    site.ok(&format!(
+        "rm {PHOTO}; head -c 3M /dev/urandom >'{DIR}/a: film'; {RUN}
+        pack=$(ls -S /mnt/usb/volumes/data/*/* | head -n 1)
+        install k3s {PHOTO}; {RUN}; rm -r {DIR}
+        printf XXXX | dd of=$pack bs=1 seek=20 conv=notrunc"
+    ));
+    wrap_restic(
+        &site,
+        r#"$real "$@" 2>/root/said; code=$?; sed "s/ignoring error for/oops/; s/There were/seen/" /root/said >&2; exit $code"#,
+    );
+    site.run(RESTORE).failure(1, "could not restore ./a: film");
+    site.ok(&format!("cmp k3s {PHOTO}; test ! -e '{DIR}/a: film'; rm -r {DIR}"));
+
+    // The photo lacks only its owner.
+    site.ok(&format!("install -D -o 1000 k3s {PHOTO}; {RUN} || true; rm -r {DIR}"));
+    wrap_restic(&site, r#"exec setpriv --bounding-set=-chown $real "$@""#);
+    site.run(RESTORE).failure(1, "could not restore ./photo");
+    site.ok(&format!("cmp k3s {PHOTO}"));
+}
+
+#[test]
 fn system_slow_holes_and_links_fit_and_an_oversized_volume_withholds_no_other() {
     let Some(site) = boot_claimed() else { return };
     site.ok(&format!(

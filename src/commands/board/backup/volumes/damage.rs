@@ -15,9 +15,8 @@ use std::path::{Path, PathBuf};
 use bramble_core::error::Fault;
 use serde::{Deserialize, Serialize};
 
-use super::ID_DIGITS;
 use crate::board::model::volumes::repository::content_id;
-use crate::board::model::volumes::restic::{self, Restic};
+use crate::board::model::volumes::restic::{self, ID_DIGITS, Restic};
 use crate::terminal::Result;
 
 /// The most parts of a repository, of which each night reads one. Their number is a power of two,

@@ -48,7 +48,7 @@ use crate::board::model::volumes::copies::{
     COMPLETE, Catalog, IN_USE, INCOMPLETE, Quality, Run, SavedCopy,
 };
 use crate::board::model::volumes::repository::Repository;
-use crate::board::model::volumes::restic::{self, Restic};
+use crate::board::model::volumes::restic::{self, ID_DIGITS, Restic};
 use crate::board::model::volumes::saved::{self, Saved};
 use crate::board::model::volumes::{
     Volume, VolumeSet, Volumes, claims, disk_bytes, eviction_threshold, retention, selection,
@@ -62,8 +62,6 @@ use save::Outcome;
 const RESERVED_BYTES: u64 = 128 << 20;
 /// Any other disk keeps that much free too, unless it is more than this part of the disk.
 const MAX_RESERVED_PERCENT: u64 = 5;
-/// The length of a pack's name, which is a SHA-256 hash in hexadecimal.
-const ID_DIGITS: usize = 64;
 
 /// One run.
 struct Job {

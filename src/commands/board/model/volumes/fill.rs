@@ -5,12 +5,12 @@
 //! half-filled directory never has a volume's name. A volume that is a disk of its own gets its
 //! entries one by one, and the [`Awaited`] record tells of an interruption.
 //!
-//! restic's exit code decides whether a restore is complete. After a failure, only its messages tell
-//! which files are intact. If they are not understood, nothing is restored.
+//! restic's exit code decides whether a restore is complete. After a failure, `salvage.rs` decides
+//! whether the other files are.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -22,11 +22,11 @@ use bramble_core::go::format_bytes;
 use bramble_core::host::free_bytes;
 use bramble_core::pending_file::{parent, sync_dir};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::Deserialize;
 
 use super::awaited::Awaited;
 use super::copies::{Quality, SavedCopy};
 use super::restic::{self, Entry, Finished, Restic};
+use super::salvage::{DAMAGED, Salvage, staged_path};
 use super::{
     BESIDE, NO_FILES, RESTORE, STAGING, Volume, Volumes, eviction_threshold, shares_file_system,
 };
@@ -39,12 +39,10 @@ use crate::terminal::{CommandError, Result, failure};
 const RESERVED_BYTES: u64 = 64 << 20;
 /// The first version of restic that restores holes.
 const HAS_SPARSE: (u32, u32) = (0, 15);
-/// The extension that a file gets if only a part of it is restored.
-const DAMAGED: &str = "damaged";
 /// The most missing files that an error names. restic's messages have all.
 const MAX_NAMED_FILES: usize = 20;
-/// These begin restic's errors that leave a file's contents intact.
-const METADATA_ERRORS: [&str; 5] = ["lchown", "Lchown", "chmod", "Utimes", "xattr."];
+/// A disk that refuses this many bytes after a failed restore is the cause of that.
+const PROBE_BYTES: usize = 1 << 20;
 
 /// Restores volumes from one repository.
 pub struct Filler<'a> {
@@ -59,12 +57,6 @@ pub struct Refill {
     pub copy: SavedCopy,
     /// The last other copy that is complete, which an error offers.
     fallback: Option<SavedCopy>,
-}
-
-/// An entry of `restic find --json`.
-#[derive(Deserialize)]
-struct Found {
-    path: PathBuf,
 }
 
 /// One copy on its way into a staging directory.
@@ -179,7 +171,7 @@ impl Filler<'_> {
             let damage =
                 || refill.offer_fallback(failure(format!("its {} is damaged", copy.describe())));
             let missing = missing.ok_or_else(damage)?;
-            place(&attempt.staged(&copy.path), target, is_in_place)
+            place(&staged_path(attempt.staging, &copy.path), target, is_in_place)
                 .map_err(|error| Fault::io("move the files to", target, &error))?;
             sync_dir(if is_in_place { target } else { parent(target) })?;
             Ok(missing)
@@ -249,35 +241,52 @@ impl Attempt<'_> {
         let dumped = if self.restic.version < HAS_SPARSE { &copy.sparse_files[..] } else { &[] };
         let dumped = dumped.iter().map(|path| copy.path.join(path));
         let dumped = Vec::from_iter(dumped.filter(|path| path.starts_with(self.source)));
+        let salvage = Salvage { restic: self.restic, copy, staging: self.staging };
         let mut damaged = BTreeSet::new();
         let mut finished = self.restore_without(volume, dumped.iter())?;
         // restic gives the whole snapshot up for one blob that a repair has dropped.
-        if finished.says("Unknown blob") {
-            damaged = self.files_with_lost_blobs()?;
-            finished = self.restore_without(volume, dumped.iter().chain(&damaged))?;
+        if finished.code != Some(0) && !salvage.has_reached_end() {
+            damaged = salvage.files_with_lost_blobs(self.source)?;
+            if !damaged.is_empty() {
+                finished = self.restore_without(volume, dumped.iter().chain(&damaged))?;
+            }
+        }
+        let staged = staged_path(self.staging, &copy.path);
+        if finished.code != Some(0) {
+            let failed = salvage.failed_paths(&finished);
+            if failed.contains(&copy.path) && (!staged.is_dir() || is_empty(&staged)) {
+                return self.check_is_reachable().map(|()| None);
+            }
+            if failed.is_empty() || !salvage.has_reached_end() {
+                return Err(finished.error("restore"));
+            }
+            for path in &failed {
+                salvage.mark_unless_intact(path);
+            }
+            damaged.extend(failed);
         }
         for path in &dumped {
             if !damaged.contains(path) && !self.dump(path)? {
-                self.mark_damaged(path);
+                salvage.mark_damaged(path);
                 damaged.insert(path.clone());
             }
         }
-        let is_intact = finished.code == Some(0);
-        // A disk that is unplugged makes every file look damaged.
-        let has_errors = !is_intact || !damaged.is_empty();
-        if has_errors && !self.restic.is_reachable() {
-            return Err(failure(format!("restic cannot read {}", self.restic.repository.label())));
+        if !damaged.is_empty() {
+            self.check_is_reachable()?;
         }
-        if !is_intact && !finished.says("Fatal: There were") {
-            return Err(finished.error("restore"));
-        }
-        damaged.extend(finished.messages.iter().filter_map(|line| self.damaged_file(line)));
-        let staged = self.staged(&copy.path);
-        if !staged.is_dir() || damaged.contains(&copy.path) && is_empty(&staged) {
+        if !staged.is_dir() {
             return Ok(None);
         }
         let relative = damaged.iter().filter_map(|path| path.strip_prefix(&copy.path).ok());
         Ok(Some(relative.map(Path::to_owned).collect()))
+    }
+
+    /// A disk that is unplugged makes every file look damaged.
+    fn check_is_reachable(&self) -> Result<()> {
+        if self.restic.is_reachable() {
+            return Ok(());
+        }
+        Err(failure(format!("restic cannot read {}", self.restic.repository.label())))
     }
 
     /// Runs `restic restore` for all files but the `skipped` ones. Fails if the disk fills.
@@ -286,7 +295,7 @@ impl Attempt<'_> {
         volume: &Volume,
         skipped: impl Iterator<Item = &'p PathBuf>,
     ) -> Result<Finished> {
-        let mut command = self.restic.command(&["restore", &self.copy.id]);
+        let mut command = self.restic.command(&["restore", "--json", "--quiet", &self.copy.id]);
         // The lock keeps a prune away. A repository that cannot be locked must still be readable.
         let can_lock = !self.restic.repository.is_read_only()
             && self.restic.run_locking(&["cat", "config"])?.code == Some(0);
@@ -306,27 +315,12 @@ impl Attempt<'_> {
                 self.spare_bytes() == 0
             })
         })?;
-        if finished.was_stopped || finished.says("no space left on device") {
+        let probe =
+            || tempfile::tempfile_in(parent(self.staging))?.write_all(&vec![1; PROBE_BYTES]);
+        if finished.was_stopped || finished.code != Some(0) && probe().is_err() {
             return Err(self.lack_of_space());
         }
         Ok(finished)
-    }
-
-    /// The files that need a blob which is not in the repository's index.
-    fn files_with_lost_blobs(&self) -> Result<BTreeSet<PathBuf>> {
-        let check = restic::execute(&mut self.restic.command(&["check", "--no-lock"]), &|_| false)?;
-        let lines =
-            check.messages.iter().filter_map(|line| line.strip_suffix(" not found in index"));
-        let blobs = BTreeSet::from_iter(lines.filter_map(|line| line.rsplit(' ').next()));
-        let mut arguments =
-            vec!["find", "--json", "--no-lock", "--blob", "--snapshot", &self.copy.id];
-        arguments.extend(blobs);
-        let found: Vec<Found> = restic::parse(&self.restic.run(&arguments)?)?;
-        Ok(found
-            .into_iter()
-            .map(|found| found.path)
-            .filter(|path| path.starts_with(self.source))
-            .collect())
     }
 
     /// Restores the file at `path` with its holes. Returns whether restic could read all of it.
@@ -336,7 +330,7 @@ impl Attempt<'_> {
         };
         // restic has trimmed some tags of release 0.10.0. Such a file was restored with the others.
         let Some(entry) = entries.iter().find(|entry| entry.path == path) else { return Ok(true) };
-        let staged = self.staged(path);
+        let staged = staged_path(self.staging, path);
         let failed = |error| CommandError::from(Fault::io("write", &staged, &error));
         fs::create_dir_all(parent(&staged)).map_err(failed)?;
         let mut writer = Command::new("cp");
@@ -360,34 +354,6 @@ impl Attempt<'_> {
         };
         describe().map_err(failed)?;
         Ok(finished.code == Some(0))
-    }
-
-    /// The path in one of restic's messages about a file, which is renamed if its contents are wrong.
-    fn damaged_file(&self, message: &str) -> Option<PathBuf> {
-        let text = message.strip_prefix("ignoring error for ")?;
-        // A name may have the separator too.
-        let mut splits =
-            text.rmatch_indices(": ").map(|(at, _)| (Path::new(&text[..at]), &text[at + 2..]));
-        let first = splits.clone().last()?;
-        let (path, cause) = splits.find(|(path, _)| self.staged(path).exists()).unwrap_or(first);
-        if !METADATA_ERRORS.iter().any(|start| cause.starts_with(start)) {
-            self.mark_damaged(path);
-        }
-        path.starts_with(&self.copy.path).then(|| path.to_owned())
-    }
-
-    /// Keeps an application from reading a file with gaps as if it were whole.
-    fn mark_damaged(&self, path: &Path) {
-        let file = self.staged(path);
-        let marked = file.with_added_extension(DAMAGED);
-        if file.symlink_metadata().is_ok_and(|file| file.is_file()) && !marked.exists() {
-            _ = fs::rename(&file, marked);
-        }
-    }
-
-    /// The place of a `path` of the snapshot in the staging directory.
-    fn staged(&self, path: &Path) -> PathBuf {
-        self.staging.join(path.trim_prefix("/"))
     }
 
     /// The space that the wanted files take, if that is known.

@@ -11,6 +11,7 @@
 //! selection.rs   which copies belong to a volume, without I/O
 //! retention.rs   which copies expire, without I/O
 //! fill.rs        restores one volume
+//! salvage.rs     tells which files are intact after a failed restore
 //! awaited.rs     the record that volumes await their files
 //! saved.rs       the record of what the repository has
 //! coverage.rs    compares the volumes with that record
@@ -30,6 +31,7 @@ mod host_paths;
 pub mod repository;
 pub mod restic;
 pub mod retention;
+mod salvage;
 pub mod saved;
 pub mod selection;
 pub mod settings;

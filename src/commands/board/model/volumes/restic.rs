@@ -22,6 +22,8 @@ use crate::terminal::{CommandError, Result, failure};
 
 /// The command that installs restic.
 pub const INSTALL: &str = "sudo apt install restic";
+/// The length of the id of a blob or a file, which is a SHA-256 hash in hexadecimal.
+pub const ID_DIGITS: usize = 64;
 /// The oldest version that has every flag in use here.
 const OLDEST: (u32, u32) = (0, 14);
 /// The exit code if another process has a lock, and the first version that has it.
@@ -63,7 +65,7 @@ pub struct Finished {
     pub was_stopped: bool,
 }
 
-/// A line of `restic ls --json`. The first describes the snapshot, and has no path.
+/// An entry of `restic find --json`, or a line of `restic ls --json`. The first such line has no path.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Entry {
@@ -199,11 +201,6 @@ impl Finished {
         let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
         failure(format!("`restic {name}` has failed{cause}"))
     }
-
-    /// Whether a message contains `words`. That may serve only to salvage a restore that has failed.
-    pub fn says(&self, words: &str) -> bool {
-        self.messages.iter().any(|line| line.contains(words))
-    }
 }
 
 /// Runs one of [`Restic::command`] to its end. It is interrupted once `must_stop`, which gets its
@@ -250,7 +247,7 @@ fn relay(stderr: impl Read) -> (Vec<String>, Vec<PathBuf>) {
         let mut line = String::from_utf8_lossy_owned(line);
         let error: Value = serde_json::from_str(&line).unwrap_or_default();
         if let Some(file) = error["item"].as_str() {
-            line = format!("cannot read {file}: {}", error["error"]);
+            line = format!("error in {file}: {}", error["error"]);
             files.push(file.into());
         } else if let Some(message) = error["message"].as_str() {
             line = message.trim_end().to_owned();
