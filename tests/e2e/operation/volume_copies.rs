@@ -10,7 +10,8 @@ use serde_json::json;
 use super::site::Site;
 use super::start::wipe_card;
 use super::volumes::{
-    PHOTO, RESTIC, RESTORE, RUN, STORAGE, boot, claim, damage_file, persistent_volume, wrap_restic,
+    PHOTO, RESTIC, RESTORE, RUN, STATUS, STORAGE, boot, claim, damage_file, persistent_volume,
+    wrap_restic,
 };
 use crate::support::kubernetes::{encryption_of_all, stored_value};
 use crate::support::skipped;
@@ -124,7 +125,8 @@ fn system_slow_wrapped_volume_is_saved_and_an_unreadable_one_is_not_deleted() {
         encryption_of_all("aescbc"),
         store("volume.aescbc")
     ));
-    site.ok("bramble backup");
+    // The configuration would not open the stand-in's plain Pod.
+    site.ok("bramble del --prefix /registry/pods/; bramble backup");
     wipe_card(&site, 1);
     site.prints(&format!("rm -rf {SSD}; bramble restore /mnt/usb --yes"), &["Restored 1 volume"]);
     site.ok(&format!("grep first {SSD}/notes; ./k3s install; echo second >{SSD}/notes"));
@@ -186,7 +188,7 @@ fn system_restore_takes_the_newest_or_the_named_copy_and_goes_beside_files() {
     // The newest copy has every file but one.
     wrap_restic(&site, r#"exec setpriv --bounding-set=-dac_override,-dac_read_search $real "$@""#);
     site.run(&format!("install -m 0 k3s {DIR}/bad; {RUN}")).failure(1, "could not read");
-    site.eventually("bramble status | grep '0 of 1 saved; not shop/data (last copy incomplete)$'");
+    site.ok(&format!("{STATUS} | grep '0 of 1 saved; not shop/data (last copy incomplete)$'"));
     site.run(&format!("rm -r /run/bin/restic {DIR}; {RESTORE}")).failure(1, "shop/data --at 1");
     assert_eq!(site.ok(&format!("cat {PHOTO}; ls -A {DIR}/cache")), "second\n.nobackup\n");
 

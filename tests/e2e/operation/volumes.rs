@@ -13,6 +13,8 @@ pub const STORAGE: &str = "/var/lib/rancher/k3s/storage";
 pub const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
 pub const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 pub const RUN: &str = "bramble backup --volumes";
+/// On a busy machine, the status shows the last inspection. `k3s status` waits for a new one.
+pub const STATUS: &str = "bramble k3s status >/dev/null || true; bramble status";
 const WANTS: &str = "/etc/systemd/system/timers.target.wants";
 
 /// `RESTIC` names a program that takes the place of the installed one on the boards.
@@ -334,13 +336,13 @@ fn system_volume_counts_only_while_a_backup_leads_to_its_copy() {
     site.prints(&format!("bramble backup /mnt/usb; {RUN}; bramble status"), &["1 of 1 saved"]);
     let reason = "no backup off the card opens the repository";
     site.ok(&format!("echo RESTIC_COMPRESSION=off >{SETTINGS}"));
-    site.eventually(&format!("bramble status | grep '{reason}'"));
+    site.ok(&format!("{STATUS} | grep '{reason}'"));
     site.prints(&format!("{RUN}; bramble status"), &["1 of 1 saved"]);
     site.prints("bramble snapshot files /mnt/usb", &[PASSWORD, SETTINGS]);
 
     // The repository outlasts the store's backups, and can be read beside a new one.
     site.prints(&format!("bramble backup --off --yes; {RUN}"), &["Saved 1 volume"]);
-    site.eventually(&format!("bramble status | grep '{reason}'"));
+    site.ok(&format!("{STATUS} | grep '{reason}'"));
     let plan = site.ok("bramble backup /mnt/ssd --yes");
     let line = plan.split_once("To restore one, run: ").expect(&plan).1.lines().next().unwrap();
     site.ok(&format!("rm {PHOTO}; {line}; cmp k3s {PHOTO}"));
@@ -353,7 +355,7 @@ fn system_interrupted_run_counts_no_copy_and_is_repeated_after_a_boot() {
     site.ok(&format!("bramble backup /mnt/usb; {RUN}; rm {STARTED}"));
     wrap_restic(&site, r#"case "$*" in *" tag "*) kill -9 $PPID ;; *) exec $real "$@" ;; esac"#);
     assert_ne!(site.run(RUN).code, Some(0));
-    site.eventually("bramble status | grep '0 of 1 saved'");
+    site.ok(&format!("{STATUS} | grep '0 of 1 saved'"));
     site.ok(&format!("bramble backup --refresh-files; test ! -e {STARTED}"));
     site.ok(&format!(
         "printf 1 >/var/lib/bramble-volumes/running; bramble backup --refresh-files; rm {STARTED}

@@ -152,7 +152,8 @@ fn system_slow_snapshots_of_all_volumes_expire_once_each_has_its_own() {
     let count =
         || site.ok(&format!("{RESTIC} snapshots --host pi1 --json | grep -o short_id | wc -l"));
     site.ok(&format!("bramble restore /mnt/usb --yes; ./k3s install; {RUN}"));
-    assert_eq!(count(), "2\n");
+    // An incomplete snapshot stays too, because it may have the newest files.
+    assert_eq!(count(), "3\n");
     // These stand for the copies of the next month.
     site.ok(&format!(
         "for night in 7 14 21 26 27 28 29; do for dir in $(dirname {PHOTO} {NOTES}); do {RESTIC} backup $dir --host bramble@pi1 \
