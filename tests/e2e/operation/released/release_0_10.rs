@@ -1,6 +1,10 @@
 //! Fixtures of release fc0397bc, of the same kinds as those of 26275405. Each volume has its own
 //! snapshots. The ignored tests write these kinds for a new release.
 
+use std::fs;
+
+use serde_json::{Value, json};
+
 use super::release_0_9::{PHOTO, check_low_wear, check_open, check_remaining, check_servers};
 use super::{CARD, check_description, check_killed, pack, pack_servers, unpack};
 use crate::e2e::operation::interrupted::interrupt;
@@ -8,7 +12,8 @@ use crate::e2e::operation::new_card::customise;
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::Start;
 use crate::e2e::operation::table::{self, Row};
-use crate::e2e::operation::volumes::{RESTORE, RUN, has_restic, persistent_volume};
+use crate::e2e::operation::volumes::{RESTORE, RUN, STATUS, has_restic, persistent_volume};
+use crate::support::fixtures;
 
 const DESCRIBED: &str = "fc0397bc-described-backup";
 const KILLED: [(&str, &Row); 5] = [
@@ -61,6 +66,30 @@ fn system_remaining_steps_are_reported_until_they_are_done() {
 fn system_copies_of_format_2_are_restored() {
     check_copies_of_format_2("volumes-2");
     check_copies_of_format_2(VOLUMES);
+}
+
+#[test]
+fn system_slow_record_of_saved_volumes_counts_unless_the_last_run_has_failed() {
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    unpack(&site, 1, VOLUMES);
+    site.ok("bramble restore /mnt/usb --yes; ./k3s install");
+    let shows = |text| site.ok(&format!("{STATUS} | grep '{text} saved'"));
+    shows("1 of 1");
+    let record = fs::read_to_string(fixtures::path("volumes-saved-1-repository.json")).unwrap();
+    let mut record: Value = serde_json::from_str(&record).unwrap();
+    record["names"] = json!([site.ok(&format!("basename $(dirname {PHOTO})")).trim()]);
+    record["repository"] = site.ok("sha256sum /mnt/usb/volumes/config")[..64].into();
+    record["in_use"] = json!([]);
+    record["is_damaged"] = false.into();
+    site.ok(&format!(
+        "cd /var/lib/bramble-volumes; rm saved-2.json; echo '{record}' >saved-1.json; echo exit-code >result"
+    ));
+    shows("0 of 1");
+    site.ok("echo success >/var/lib/bramble-volumes/result");
+    shows("1 of 1");
+    site.ok(&format!("{RUN}; test ! -e /var/lib/bramble-volumes/saved-1.json"));
+    shows("1 of 1");
+    site.prints(&format!("{RESTORE} shop/data --dry-run"), &["from copy 3 ", "select copy 1 "]);
 }
 
 fn check_copies_of_format_2(fixture: &str) {

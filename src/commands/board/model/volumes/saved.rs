@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::copies::{Quality, SavedCopy};
 use super::repository::{Repository, chosen_destination, content_id};
-use super::{PASSWORD, SETTINGS, Volume, VolumeSet, Volumes, selection};
+use super::{PASSWORD, SETTINGS, Volume, VolumeSet, Volumes, selection, timer};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{VOLUMES_RUNNING, VOLUMES_SAVED, VOLUMES_SAVED_1};
 use crate::board::model::k3s::carried_files;
@@ -92,6 +92,8 @@ impl Saved {
     /// Each write removes format 1, so that file is the newer one if both exist.
     pub fn read(volumes: &Volumes) -> Option<Saved> {
         match folder::read(VOLUMES_SAVED_1) {
+            // Format 1 does not tell of a newer, incomplete copy, which a restore would take.
+            Ok(_) if timer::has_failed() => None,
             Ok(text) => Saved::of_format_1(&text, volumes),
             Err(_) => serde_json::from_str(&folder::read(VOLUMES_SAVED).ok()?).ok(),
         }

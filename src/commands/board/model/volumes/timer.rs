@@ -4,7 +4,7 @@
 //! outlasts a reboot. Without a run, the age of `volume-backup` counts from the timer's link.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::finding::Finding;
@@ -126,17 +126,29 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
     finding(message, &start)
 }
 
+/// Whether systemd has recorded a failure of the last run.
+pub fn has_failed() -> bool {
+    is_failure(folder::read(result_path()).unwrap_or_default().trim())
+}
+
+fn is_failure(result: &str) -> bool {
+    !["", "success"].contains(&result)
+}
+
+fn result_path() -> PathBuf {
+    Path::new(VOLUMES_STATE).join("result")
+}
+
 fn last_run_problem() -> Option<String> {
     let enabled =
         Path::new(VOLUMES_TIMER).symlink_metadata().and_then(|link| link.modified()).ok()?;
-    let record = Path::new(VOLUMES_STATE).join("result");
-    let recorded = folder::read(&record).unwrap_or_default();
-    let current =
-        Unit::query_other(UNIT).map(|unit| unit.property("Result").to_owned()).unwrap_or_default();
-    let last_run = modified_time(&record).or_else(|_| modified_time(Path::new(VOLUMES_STATE)));
+    let last_run =
+        modified_time(&result_path()).or_else(|_| modified_time(Path::new(VOLUMES_STATE)));
     let since = last_run.map_or(enabled, |time| time.max(enabled));
     let age = system_time().duration_since(since).unwrap_or_default();
-    if [recorded.trim(), &current].iter().any(|result| !["", "success"].contains(result)) {
+    if has_failed()
+        || Unit::query_other(UNIT).is_some_and(|unit| is_failure(unit.property("Result")))
+    {
         Some("The last backup of the volumes has failed".to_owned())
     } else {
         (age > MAX_AGE).then(|| format!("The volumes have had no backup for {}", span(age)))
