@@ -118,3 +118,16 @@ pub fn assert_fixtures_open(builder: impl Fn() -> Builder, bits: u32) {
 fn released_data_directories_open_intact() {
     assert_fixtures_open(Server::builder, usize::BITS);
 }
+
+#[test]
+fn tags_of_a_volumes_copy_are_read_and_written() {
+    let listing = std::fs::read_to_string(fixtures::path("volumes-tags-2.json")).unwrap();
+    let copy = bramble_commands::ctl::volume_copies::parse(&listing, "pi").remove(0);
+    assert_eq!(copy.sparse_files, ["vm/disk\u{a0}"]);
+    assert_eq!(copy.left_out, ["cache,%"]);
+    // A new snapshot's first tag is that of an incomplete one, and the last label is its host.
+    let labels = copy.labels();
+    let tags = labels[1..].iter().filter_map(|label| label.strip_prefix("--tag="));
+    let tags = Vec::from_iter(tags.chain(["bramble-volumes"]));
+    assert!(listing.contains(&serde_json::to_string(&tags).unwrap()), "{tags:?}");
+}
