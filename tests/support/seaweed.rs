@@ -23,6 +23,7 @@ pub const CREDENTIALS: [(&str, &str); 2] =
 /// A running server. It is killed when dropped.
 pub struct Seaweed {
     _process: Running,
+    host: &'static str,
     port: u16,
     tls_port: u16,
     /// Its CA has signed the certificate of [`Seaweed::tls_endpoint`].
@@ -79,6 +80,11 @@ pub fn arguments(dir: &Path, port: u16) -> Vec<String> {
 impl Seaweed {
     /// Starts the server, and waits until [`BUCKET`] accepts objects.
     pub fn start() -> Option<Seaweed> {
+        Seaweed::start_at("127.0.0.1")
+    }
+
+    /// The same, with S3 at the address `host` of a test's own network.
+    pub fn start_at(host: &'static str) -> Option<Seaweed> {
         let mut command = Command::new(binary()?);
         let dir = TempDir::new().unwrap();
         let port = free_port();
@@ -87,14 +93,21 @@ impl Seaweed {
         let (cert, key) = certs.pair("server");
         command.args(arguments(dir.path(), port)).arg(format!("-s3.port.https={tls_port}"));
         command
+            .arg(format!("-s3.ip.bind={host}"))
             .arg("-s3.cert.file")
             .arg(cert)
             .arg("-s3.key.file")
             .arg(key)
             .env_clear()
             .current_dir(dir.path());
-        let seaweed =
-            Seaweed { _process: Running::start(command, ""), port, tls_port, certs, _dir: dir };
+        let seaweed = Seaweed {
+            _process: Running::start(command, ""),
+            host,
+            port,
+            tls_port,
+            certs,
+            _dir: dir,
+        };
         until_within("SeaweedFS to accept an object", DEADLINE, Duration::from_millis(200), || {
             seaweed.send(&seaweed.bucket().create_bucket(&keys()), b"");
             seaweed.put("ready", b"ready").then_some(())
@@ -103,7 +116,7 @@ impl Seaweed {
     }
 
     pub fn endpoint(&self) -> String {
-        format!("http://127.0.0.1:{}", self.port)
+        format!("http://{}:{}", self.host, self.port)
     }
 
     pub fn tls_endpoint(&self) -> String {

@@ -1,6 +1,6 @@
 //! Mixes nights, extra runs, wrong clocks, read errors, damaged packs, deleted claims, swapped disks,
-//! dead cards, other jobs' snapshots, and changes of names and settings at random, with the real restic.
-//! `SEED` replays a run.
+//! dead cards, other jobs' snapshots, and changes of names, settings and destinations at random, with the
+//! real restic and SeaweedFS. `SEED` replays a run.
 //!
 //! After each event, the board must agree with a model. And if its status says that a volume is saved,
 //! a second board must get exactly that copy's files from a copy of the destination alone.
@@ -12,19 +12,21 @@ use serde_json::Value;
 use super::site::Site;
 use super::start::{Start, wipe_card};
 use super::volumes::{
-    PASSWORD, RESTIC, RESTORE, RUN, SETTINGS, damage_file, has_restic, persistent_volume,
+    PASSWORD, RESTIC, RESTORE, RUN, SETTINGS, STATUS, damage_file, has_restic, persistent_volume,
     warns_of_volumes, wrap_restic,
 };
 use crate::support::command::Output;
 use crate::support::random::Random;
-use crate::support::wait::until;
+use crate::support::seaweed::{CREDENTIALS, Seaweed};
 use crate::support::wall_clock::WallClock;
 
 /// The storage directory, on a disk that can outlive the card.
 const STORAGE: &str = "/mnt/ssd/storage";
 const RECORD: &str = "/var/lib/bramble-remaining-1.volumes";
 const MAX_VOLUMES: usize = 3;
-const EVENTS: u64 = 22;
+/// The bucket's address on the boards' network.
+const BUCKET_HOST: &str = "10.79.0.100";
+const EVENTS: u64 = 25;
 const EVENTS_PER_ROUND: usize = 3;
 /// The first night, in days from now. A wrong clock stays after the certificates' start.
 const FIRST_DAY: i64 = 400;
@@ -62,6 +64,8 @@ struct Model {
     saved_in: BTreeMap<String, u64>,
     /// The ids of the other jobs' snapshots.
     foreign: Vec<String>,
+    /// The bucket's URL, while that is the destination.
+    bucket: Option<String>,
 }
 
 impl Model {
@@ -70,6 +74,12 @@ impl Model {
         wrap_restic(&site, WRAPPER);
         site.ok(&format!("mkdir {STORAGE}"));
         site.ok("bramble backup /mnt/usb");
+        site.boards
+            .sh(&format!("ip link set lo up; ip address add {BUCKET_HOST}/24 dev lan"))
+            .success();
+        let keys =
+            CREDENTIALS.map(|(name, value)| format!("{}={value}", name.to_lowercase())).join(" ");
+        site.on_all(&format!("umask 077; printf '%s\\n' '[default]' {keys} >s3"));
         let mut model = Model {
             site,
             random,
@@ -86,6 +96,7 @@ impl Model {
             deleted: BTreeMap::new(),
             saved_in: BTreeMap::new(),
             foreign: Vec::new(),
+            bucket: None,
         };
         model.configure(STORAGE);
         model.claim();
@@ -169,8 +180,49 @@ impl Model {
             self.saved.clear();
             self.check();
             self.night(0);
-            self.check();
+            self.check_all_count();
         }
+    }
+
+    fn use_bucket_for_a_night(&mut self) {
+        let Some(server) = Seaweed::start_at(BUCKET_HOST) else { return };
+        let url = format!("'{}&credentials-file=/root/s3'", server.url("home"));
+        self.bucket = Some(url.clone());
+        self.change_settings(&[&format!("bramble backup {url} --no-encryption --yes")]);
+        // The second board has resumed its backups there.
+        wipe_card(&self.site, 2);
+        self.bucket = None;
+        self.change_settings(&["bramble backup /mnt/usb --yes"]);
+    }
+
+    /// A claim has had another volume, which its policy has retained.
+    fn keep_released_volume_for_a_night(&mut self) {
+        const DIR: &str = "/mnt/ssd/old/volume";
+        const KEY: &str = "/registry/persistentvolumes/a-released";
+        let mut volume = persistent_volume(&self.claims[0], DIR, &self.node);
+        volume["metadata"]["name"] = "a-released".into();
+        volume["spec"]["claimRef"]["uid"] = "earlier".into();
+        volume["status"]["phase"] = "Released".into();
+        self.site.ok(&format!(
+            "install -D k3s {DIR}/file; bramble put {KEY} '{volume}'; bramble backup"
+        ));
+        self.night(0);
+        self.check_all_count();
+        self.site.ok(&format!("rm -r {DIR}; bramble del {KEY}; bramble backup"));
+        self.night(0);
+    }
+
+    /// A new claim gets the directory of a deleted one, as under a `pathPattern`.
+    fn reuse_directory(&mut self) {
+        let name = self.claims[0].clone();
+        let volume = persistent_volume("next", &format!("{STORAGE}/{name}"), &self.node);
+        self.night(0);
+        self.site.ok(&format!(
+            "bramble del /registry/persistentvolumes/{}{name}; bramble put /registry/persistentvolumes/next '{volume}'",
+            self.prefix
+        ));
+        assert_eq!(self.volumes()["unsaved"][0]["name"], "shop/next");
+        self.store_claims();
     }
 
     fn change_repository(&mut self) {
@@ -189,7 +241,7 @@ impl Model {
     fn pause_backups(&mut self) {
         self.site.ok("bramble backup --off --yes");
         self.night(0);
-        until("no copy counts", || self.counted().is_empty().then_some(()));
+        assert_eq!(self.counted(), [""; 0]);
         self.site.ok("bramble backup /mnt/usb --yes");
     }
 
@@ -303,7 +355,7 @@ impl Model {
 
     /// That part of the status.
     fn volumes(&self) -> Value {
-        let status = self.site.run("bramble status -w json").text();
+        let status = self.site.run(&format!("{STATUS} -w json")).text();
         serde_json::from_str::<Value>(&status).unwrap()["volumes"].take()
     }
 
@@ -379,22 +431,24 @@ impl Model {
         pairs.map(|(name, text)| (name.to_owned(), text.to_owned())).collect()
     }
 
-    fn check(&self) {
+    /// Returns the volumes that the status calls saved.
+    fn check(&self) -> Vec<String> {
         assert_eq!(self.read_files(1), self.files);
         for id in &self.foreign {
             self.site.ok(&format!("ls /mnt/usb/volumes/snapshots/{id}*"));
         }
-        // On a busy machine, the status shows the last inspection instead of waiting for a new one.
-        until("the status agrees on the remaining step", || {
-            (warns_of_volumes(&self.site) == self.awaited.is_some()).then_some(())
-        });
-        let counted = until("the status counts no volume without a copy", || {
-            Some(self.counted())
-                .filter(|names| names.iter().all(|name| self.saved.contains_key(name)))
-        });
+        let counted = self.counted();
+        assert!(counted.iter().all(|name| self.saved.contains_key(name)), "{counted:?}");
+        assert_eq!(warns_of_volumes(&self.site), self.awaited.is_some());
         if !counted.is_empty() {
             self.rehearse(&counted);
         }
+        counted
+    }
+
+    /// A status that called nothing saved would pass [`Model::check`].
+    fn check_all_count(&self) {
+        assert_eq!(self.check(), self.claims);
     }
 
     /// The volumes that the status calls saved.
@@ -406,14 +460,17 @@ impl Model {
         self.claims.iter().filter(is_saved).cloned().collect()
     }
 
-    /// The second board becomes a new card, with a copy of the backup disk.
+    /// The second board becomes a new card, with a copy of the backup disk, or else with only the bucket.
     fn rehearse(&self, counted: &[String]) {
         wipe_card(&self.site, 2);
-        // The log may grow meanwhile, for which tar exits with 1.
-        let send = "enter pi1 'tar -C /mnt/usb -c . || test $? = 1'";
-        let receive = "enter pi2 'rm -rf /mnt/usb/* /mnt/ssd/*; tar -C /mnt/usb -x'";
-        self.site.boards.sh(&format!("{send} | {receive}")).success();
-        let output = self.site.run_on(2, "bramble restore /mnt/usb --yes");
+        self.site.run_on(2, "rm -rf /mnt/usb/* /mnt/ssd/*").success();
+        if self.bucket.is_none() {
+            // The log may grow meanwhile, for which tar exits with 1.
+            let send = "enter pi1 'tar -C /mnt/usb -c . || test $? = 1'";
+            self.site.boards.sh(&format!("{send} | enter pi2 'tar -C /mnt/usb -x'")).success();
+        }
+        let destination = self.bucket.as_deref().unwrap_or("/mnt/usb");
+        let output = self.site.run_on(2, &format!("bramble restore {destination} --yes"));
         let said = format!("{}{}", output.text(), output.stderr);
         assert!(output.code == Some(0) || counted.len() < self.claims.len(), "{said}");
         let files = self.read_files(2);
@@ -463,7 +520,10 @@ impl Model {
             18 => self.change_storage_dir_for_a_night(),
             19 => self.change_repository(),
             20 => self.change_password(),
-            _ => self.pause_backups(),
+            21 => self.pause_backups(),
+            22 => self.use_bucket_for_a_night(),
+            23 => self.keep_released_volume_for_a_night(),
+            _ => self.reuse_directory(),
         }
         self.check();
     }
@@ -492,7 +552,7 @@ fn system_volumes_survive_random_events() {
 #[test]
 fn system_slow_volumes_survive_each_change_of_names_and_settings() {
     let Some(mut model) = Model::boot(Random::from_seed(1)) else { return };
-    for event in [8, 17, 18, 19, 20, 21, 15] {
+    for event in [22, 23, 24, 8, 17, 18, 19, 20, 21, 15] {
         model.take_event(event);
     }
     model.check_copies();
