@@ -496,9 +496,17 @@ pub fn volume_of(claim: &Value) -> Option<Name> {
     claim["spec"]["volumeName"].as_str().map(|name| Name::cluster_wide(VOLUMES, name))
 }
 
+/// Whether k3s's provisioner has started the Pod that deletes the files of the present `volume`.
+pub fn has_deletion_begun(cluster: &Cluster<'_>, volume: &Name) -> bool {
+    let helper = Name::new("pods", "kube-system", &format!("helper-pod-delete-{}", volume.name));
+    let versions = &cluster.past.versions;
+    let both = versions.last_put(&helper).zip(versions.current(volume));
+    both.is_some_and(|(helper, volume)| helper.created > volume.created)
+}
+
 /// A sentence, without its full stop, for a volume whose files may still exist.
 pub fn advice_to_retain(cluster: &Cluster<'_>, volume: &Name) -> String {
-    if super::files::has_deletion_begun(cluster, volume) {
+    if has_deletion_begun(cluster, volume) {
         return "Its provisioner has begun, so let that finish".to_owned();
     }
     let patch = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;

@@ -60,14 +60,6 @@ pub fn retained<'c>(cluster: &'c Cluster<'_>, claim: &Value) -> Option<&'c Name>
     ((holder.is_empty() || holder == uid(claim)) && !is_reclaimed(&volume)).then_some(last.name)
 }
 
-/// Whether k3s's provisioner has started the Pod that deletes the files of the present `volume`.
-pub fn has_deletion_begun(cluster: &Cluster<'_>, volume: &Name) -> bool {
-    let helper = Name::new("pods", "kube-system", &format!("helper-pod-delete-{}", volume.name));
-    let versions = &cluster.past.versions;
-    let both = versions.last_put(&helper).zip(versions.current(volume));
-    both.is_some_and(|(helper, volume)| helper.created > volume.created)
-}
-
 /// The deleted volume `name`, as it returns.
 pub fn revived<'c>(
     cluster: &Cluster<'_>,

@@ -15,10 +15,9 @@ use bramble_core::plural::counted;
 
 use super::super::lifecycle::has_finished;
 use super::super::names::{CLAIMS, Name, enumerate};
-use super::admission::volume_of;
+use super::admission::{has_deletion_begun, volume_of};
 use super::cluster::Cluster;
 use super::controllers::ControllerRestart;
-use super::files::has_deletion_begun;
 use super::mistakes::Mistake;
 use super::plan::UndoPlan;
 use super::report;

@@ -15,9 +15,9 @@ use crate::board::model::backups::{carried, installed_destination};
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::CHOICES;
 use crate::board::model::volumes::copies::Catalog;
-use crate::board::model::volumes::repository::VARIABLE;
 use crate::board::model::volumes::restic::{self, Restic};
 use crate::board::model::volumes::saved::{Saved, carried_digest};
+use crate::board::model::volumes::settings::VARIABLE;
 use crate::board::model::volumes::{PASSWORD, SETTINGS, Volumes};
 use crate::terminal::{Result, failure};
 

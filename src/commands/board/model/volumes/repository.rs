@@ -16,16 +16,14 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::{PASSWORD, SETTINGS, settings};
+use super::settings::{self, VARIABLE};
+use super::{PASSWORD, SETTINGS};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{VOLUMES_REPOSITORY, VOLUMES_STATE};
-use crate::board::model::backups::installed_destination;
 use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
-/// restic's variable for the repository. Unlike a flag, it keeps a URL's password from `ps`.
-pub const VARIABLE: &str = "RESTIC_REPOSITORY";
 /// The name of the default repository's directory.
 pub const DIR_NAME: &str = "volumes";
 
@@ -243,7 +241,11 @@ pub fn content_id(bytes: &[u8]) -> String {
 
 /// The destination of the service's backups, if the owner has chosen one.
 pub fn chosen_destination(service: &Service) -> Option<Destination> {
-    if service.has_other_destination() { installed_destination(service) } else { None }
+    if service.has_other_destination() {
+        service.config.backups.as_ref().map(Destination::of)
+    } else {
+        None
+    }
 }
 
 fn unmounted(backups: &Path) -> CommandError {

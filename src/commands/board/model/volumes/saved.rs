@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::Placement;
@@ -16,9 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::copies::{Quality, SavedCopy};
 use super::repository::{Repository, chosen_destination, content_id};
-use super::{PASSWORD, SETTINGS, Volume, VolumeSet, Volumes, selection, timer};
+use super::{PASSWORD, SETTINGS, Volume, VolumeSet, Volumes, selection};
 use crate::board::machine::folder;
-use crate::board::machine::paths::{VOLUMES_RUNNING, VOLUMES_SAVED, VOLUMES_SAVED_1};
+use crate::board::machine::paths::{
+    VOLUMES_RUNNING, VOLUMES_SAVED, VOLUMES_SAVED_1, VOLUMES_STATE,
+};
 use crate::board::model::k3s::carried_files;
 use crate::board::model::service::Service;
 use crate::terminal::Result;
@@ -93,7 +95,7 @@ impl Saved {
     pub fn read(volumes: &Volumes) -> Option<Saved> {
         match folder::read(VOLUMES_SAVED_1) {
             // Format 1 does not tell of a newer, incomplete copy, which a restore would take.
-            Ok(_) if timer::has_failed() => None,
+            Ok(_) if has_run_failed() => None,
             Ok(text) => Saved::of_format_1(&text, volumes),
             Err(_) => serde_json::from_str(&folder::read(VOLUMES_SAVED).ok()?).ok(),
         }
@@ -177,6 +179,21 @@ pub fn take_over_run() -> Result<bool> {
         folder::write(VOLUMES_RUNNING, &boot())?;
     }
     Ok(is_due)
+}
+
+/// Whether systemd has recorded a failure of the last run.
+pub fn has_run_failed() -> bool {
+    is_failure(folder::read(result_path()).unwrap_or_default().trim())
+}
+
+/// `result` is systemd's word for the end of a run. It is empty before the first.
+pub fn is_failure(result: &str) -> bool {
+    !["", "success"].contains(&result)
+}
+
+/// The file to which the unit writes that word.
+pub fn result_path() -> PathBuf {
+    Path::new(VOLUMES_STATE).join("result")
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use super::repository::VARIABLE;
 use super::{PASSWORD, SETTINGS};
 
+/// restic's variable for the repository. Unlike a flag, it keeps a URL's password from `ps`.
+pub const VARIABLE: &str = "RESTIC_REPOSITORY";
 /// restic's other ways to get its password. Backups must carry that, so only [`PASSWORD`] applies.
 pub const PASSWORD_VARIABLES: [&str; 3] =
     ["RESTIC_PASSWORD", "RESTIC_PASSWORD_FILE", "RESTIC_PASSWORD_COMMAND"];

@@ -4,7 +4,7 @@
 //! outlasts a reboot. Without a run, the age of `volume-backup` counts from the timer's link.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use bramble_core::finding::Finding;
@@ -13,7 +13,8 @@ use bramble_core::server::{UnsavedReason, VolumeReport};
 use bramble_core::time_text::span;
 
 use super::repository::Repository;
-use super::{restic, saved};
+use super::restic;
+use super::saved::{self, has_run_failed, is_failure, result_path};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{VOLUMES_CHOSEN, VOLUMES_STATE, VOLUMES_TIMER};
@@ -126,19 +127,6 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
     finding(message, &start)
 }
 
-/// Whether systemd has recorded a failure of the last run.
-pub fn has_failed() -> bool {
-    is_failure(folder::read(result_path()).unwrap_or_default().trim())
-}
-
-fn is_failure(result: &str) -> bool {
-    !["", "success"].contains(&result)
-}
-
-fn result_path() -> PathBuf {
-    Path::new(VOLUMES_STATE).join("result")
-}
-
 fn last_run_problem() -> Option<String> {
     let enabled =
         Path::new(VOLUMES_TIMER).symlink_metadata().and_then(|link| link.modified()).ok()?;
@@ -146,7 +134,7 @@ fn last_run_problem() -> Option<String> {
         modified_time(&result_path()).or_else(|_| modified_time(Path::new(VOLUMES_STATE)));
     let since = last_run.map_or(enabled, |time| time.max(enabled));
     let age = system_time().duration_since(since).unwrap_or_default();
-    if has_failed()
+    if has_run_failed()
         || Unit::query_other(UNIT).is_some_and(|unit| is_failure(unit.property("Result")))
     {
         Some("The last backup of the volumes has failed".to_owned())
