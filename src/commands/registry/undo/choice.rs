@@ -7,7 +7,7 @@ use super::super::names::enumerate;
 use super::super::past::{Backups, DEFAULT_SPAN, Relation};
 use super::deletions::Deletion;
 use super::mistakes::{self, Mistake, Query};
-use super::{UndoCommand, deletions, first_revision, report};
+use super::{UndoCommand, command_lines, deletions, first_revision, report};
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
@@ -211,10 +211,10 @@ impl UndoCommand<'_> {
         for part in &parts {
             println_escaped!(
                 "  {} --yes",
-                report::undo_command(part.roots()[0], part.intact_at, view)
+                command_lines::undo_command(part.roots()[0], part.intact_at, view)
             );
         }
-        let all = report::since_command(query.namespace, mistake.intact_at, view);
+        let all = command_lines::since_command(query.namespace, mistake.intact_at, view);
         Err(failure("it is unknown which of these were the mistake")
             .unchanged()
             .remedy(format!("The objects would lack any change in the gap. Run the lines that you want, or for all: {all} --yes")))
@@ -240,7 +240,7 @@ impl UndoCommand<'_> {
                 continue;
             };
             let names = enumerate(&Vec::from_iter(others.iter().map(|other| other.name)));
-            let command = report::since_command(namespace, since, self.cluster.past.view);
+            let command = command_lines::since_command(namespace, since, self.cluster.past.view);
             let problem = failure(format!(
                 "this undo does not cover {names}, deleted within about 20 s of it"
             ))
@@ -272,7 +272,7 @@ impl UndoCommand<'_> {
         )
         .remedy(format!(
             "To finish, add --backup PLACE, and --identity FILE for encrypted backups, to: {}",
-            report::command_without_moment(mistake, past.view)
+            command_lines::command_without_moment(mistake, past.view)
         ));
         println_escaped!("Warning: {problem}");
         if self.consent.dry_run { None } else { Some(problem) }

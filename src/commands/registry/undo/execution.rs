@@ -18,7 +18,7 @@ use super::outcome::UndoOutcome;
 use super::plan::{Phase, UndoPlan, UndoStep};
 use super::probe::CollectorProbe;
 use super::write::write;
-use super::{UndoCommand, files, plan, report, server};
+use super::{UndoCommand, command_lines, files, plan, report, server};
 use crate::board::k3s::pause;
 use crate::board::model::k3s::keyring::Key;
 use crate::terminal::progress::{StatusLine, with_elapsed};
@@ -110,7 +110,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                 ))
                 .remedy(format!(
                     "To continue, run: {}",
-                    report::repeat_command(self.mistake, cluster.past.view)
+                    command_lines::repeat_command(self.mistake, cluster.past.view)
                 ))
         })?;
         self.outcome.report(cluster, self.mistake, &plan(cluster, self.mistake)?, state)
@@ -127,7 +127,7 @@ impl<'e, 'a> Execution<'e, 'a> {
         // These volumes have been deleted since the plan.
         let new = Vec::from_iter(reclaimed.iter().copied().filter(|name| !known.contains(name)));
         print_lines("", refills.describe(&new));
-        let command = report::repeat_command(self.mistake, cluster.past.view);
+        let command = command_lines::repeat_command(self.mistake, cluster.past.view);
         refills.fill(&reclaimed, &command, &mut self.mistake.files);
         self.filling_time += start.elapsed();
         Ok(())

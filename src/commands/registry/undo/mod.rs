@@ -12,7 +12,7 @@
 //! | [`hazards`], [`workloads`] | Find what it could harm; count Pods |
 //! | [`mod@plan`], [`order`] | Decide what to write, and when |
 //! | [`controllers`] | Decide how to restart the controller manager |
-//! | [`report`] | Describe that |
+//! | [`report`], [`command_lines`] | Describe that; build the commands to print |
 //! | [`execution`], [`election`], [`mod@write`] | Stop the controller manager, and write |
 //! | [`probe`], [`outcome`] | Observe and judge the result |
 //!
@@ -42,6 +42,7 @@ mod admission;
 mod args;
 mod choice;
 mod cluster;
+mod command_lines;
 mod controllers;
 mod deletions;
 mod election;
@@ -180,7 +181,7 @@ impl UndoCommand<'_> {
             return Ok(());
         };
         let invocation = self.invocation();
-        let note = report::repeat_command(mistake, view);
+        let note = command_lines::repeat_command(mistake, view);
         let execution = Execution::new(self, mistake, objects);
         let execute_if =
             |is_agreed| if is_agreed { execution.run(&plane, restart) } else { Ok(()) };
@@ -232,7 +233,7 @@ impl UndoCommand<'_> {
             let members = Vec::from_iter(
                 list.iter().flat_map(|list| &list.members).map(|member| member.name.to_lowercase()),
             );
-            let command = report::repeat_command(mistake, self.cluster.past.view);
+            let command = command_lines::repeat_command(mistake, self.cluster.past.view);
             self.refills.examine(&self.cluster, &new, &members, &command, &mut mistake.files);
         }
         Ok(reclaimed.into_iter().cloned().collect())
@@ -289,7 +290,7 @@ impl UndoCommand<'_> {
 }
 
 /// Whether this board has the note of an interrupted undo that goes back to `since`, or that names
-/// no moment either. The note is a [`report::repeat_command`].
+/// no moment either. The note is a [`command_lines::repeat_command`].
 fn is_noted(since: Option<At>) -> bool {
     let noted = pending::noted_value(Kind::Undo, "--since");
     match since {

@@ -17,6 +17,7 @@ use super::super::lifecycle::has_finished;
 use super::super::names::{CLAIMS, Name, enumerate};
 use super::admission::{has_deletion_begun, volume_of};
 use super::cluster::Cluster;
+use super::command_lines;
 use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
 use super::plan::UndoPlan;
@@ -56,7 +57,7 @@ impl UndoOutcome {
             );
         }
         print_lines("", report::omissions(cluster, plan));
-        let repeat = report::repeat_command(mistake, cluster.past.view);
+        let repeat = command_lines::repeat_command(mistake, cluster.past.view);
         let lost = Vec::from_iter(self.written.iter().filter(|name| is_lost(cluster, plan, name)));
         let skipped = self
             .agreed

@@ -15,13 +15,13 @@ use super::super::past::Version;
 use super::addresses::{RANGES, allocate};
 use super::admission::{Admission, Refusal, UndoCandidate, is_gone, volume_of};
 use super::cluster::{Cluster, uid};
+use super::command_lines;
 use super::deletions::{Deletion, is_derived, last_of, root_of};
 use super::files::{self, Files};
 use super::formats::encode;
 use super::hazards;
 use super::mistakes::Mistake;
 use super::order::{is_gate, places};
-use super::report;
 use super::workloads::{self, expected_pods, follows_deployment, is_workload};
 
 /// A deletion that takes longer is taken to be stuck. Pods have 30 seconds to end.
@@ -618,7 +618,7 @@ fn withheld_outdated<'c>(
     if !mistake.wants_last_values {
         return BTreeMap::new();
     }
-    let refusal = report::lies_in_gap(mistake, cluster.past.view);
+    let refusal = command_lines::lies_in_gap(mistake, cluster.past.view);
     let outdated = wanted.values().filter(|deletion| deletion.may_be_outdated(cluster));
     outdated.map(|deletion| (deletion.name, refusal.clone())).collect()
 }

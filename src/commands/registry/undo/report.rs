@@ -10,13 +10,13 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
-use super::super::View;
 use super::super::fields::{items, text};
 use super::super::lifecycle::{is_reclaimed, is_released};
-use super::super::names::{CLAIMS, NAMESPACES, Name, PREFIX, VOLUMES, enumerate};
+use super::super::names::{CLAIMS, NAMESPACES, Name, VOLUMES, enumerate};
 use super::super::past::{Generation, Version};
-use super::admission::{Refusal, advice_to_retain, volume_of};
+use super::admission::{advice_to_retain, volume_of};
 use super::cluster::Cluster;
+use super::command_lines::{command, undo_command};
 use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
 use super::plan::{UndoPlan, UndoStep};
@@ -354,58 +354,6 @@ fn names<'c>(plan: &UndoPlan<'c>, is_wanted: &dyn Fn(&UndoStep<'_>) -> bool) -> 
     plan.steps.iter().filter(|step| is_wanted(step)).map(|step| step.name).collect()
 }
 
-/// The command that brings back `name` as it was at `revision`.
-pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
-    command(&format!("undo {} --since {revision}", shell_argument(&name.to_string())), view)
-}
-
-/// The command that continues the undo of `mistake`. It names no moment if that would bring back
-/// earlier values than this undo does.
-pub fn repeat_command(mistake: &Mistake, view: &View) -> String {
-    if mistake.wants_last_values {
-        command_without_moment(mistake, view)
-    } else {
-        command_with_moment(mistake, view)
-    }
-}
-
-/// The reason for which the objects of `mistake` that may be outdated are left out.
-pub fn lies_in_gap(mistake: &Mistake, view: &View) -> Refusal {
-    format!(
-        "the last changes may lie in a gap of the history. To accept the values from before the gap, run `{}`",
-        command_with_moment(mistake, view)
-    )
-}
-
-/// The command that searches for `mistake` again.
-pub fn command_without_moment(mistake: &Mistake, view: &View) -> String {
-    command(&format!("undo{}", subject(mistake)), view)
-}
-
-fn command_with_moment(mistake: &Mistake, view: &View) -> String {
-    command(&format!("undo{} --since {}", subject(mistake), mistake.intact_at), view)
-}
-
-/// The arguments that name `mistake`, after a space. Empty if it spans several namespaces.
-fn subject(mistake: &Mistake) -> String {
-    match (&mistake.roots()[..], &Vec::from_iter(mistake.namespaces())[..]) {
-        ([root], _) if root.resource != NAMESPACES => {
-            format!(" {}", shell_argument(&root.to_string()))
-        }
-        (_, [namespace]) => namespace_flag(namespace),
-        _ => String::new(),
-    }
-}
-
-/// The command for the deletions after `revision` in `namespace`, or in all if that is empty.
-pub fn since_command(namespace: &str, revision: i64, view: &View) -> String {
-    command(&format!("undo{} --since {revision}", namespace_flag(namespace)), view)
-}
-
-fn namespace_flag(namespace: &str) -> String {
-    if namespace.is_empty() { String::new() } else { format!(" -n {}", shell_argument(namespace)) }
-}
-
 fn export_advice(name: &Name, revision: i64, cluster: &Cluster<'_>) -> String {
     let mut puts = cluster.past.versions.generations(name).flat_map(|generation| generation.puts);
     let is_hidden = name.resource == "secrets" || puts.any(|put| put.value.is_encrypted);
@@ -415,26 +363,4 @@ fn export_advice(name: &Name, revision: i64, cluster: &Cluster<'_>) -> String {
         shell_argument(&name.to_string())
     );
     format!("To export it: {}", command(&words, cluster.past.view))
-}
-
-/// A command line that reads the same backups as this one.
-fn command(words: &str, view: &View) -> String {
-    let mut command = format!("sudo bramble {words}");
-    let flags = [
-        ("backup", view.backup.as_ref()),
-        ("member", view.selection.member.as_ref()),
-        ("etcd-prefix", Some(&view.prefix).filter(|prefix| *prefix != PREFIX)),
-    ];
-    let history = view.selection.history.map(|number| number.to_string());
-    let more = view
-        .identity_files
-        .iter()
-        .map(|file| ("identity", Some(file)))
-        .chain([("history", history.as_ref())]);
-    for (flag, value) in flags.into_iter().chain(more) {
-        if let Some(value) = value {
-            command += &format!(" --{flag} {}", shell_argument(value));
-        }
-    }
-    command
 }
