@@ -80,7 +80,7 @@ impl Source {
     /// The snapshot in a copy of k3s's directory. A job that deletes nothing can have collected both
     /// kinds, and the note names the current one. That of a release before 0.11.0 does not, so the
     /// later file counts.
-    fn k3s_copy_in(copy: &Path) -> Option<Source> {
+    pub fn k3s_copy_in(copy: &Path) -> Option<Source> {
         let mut found = Vec::new();
         for dir in K3S_DIRS.map(|dir| copy.join(dir)) {
             let note = std::fs::read_to_string(dir.join(K3S_NOTE)).unwrap_or_default();

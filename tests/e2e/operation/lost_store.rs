@@ -196,6 +196,31 @@ fn system_restore_takes_a_newer_copy_and_no_other_store_replaces_it() {
 }
 
 #[test]
+fn system_newer_copy_is_taken_from_any_place_but_only_for_its_own_cluster() {
+    const RESTORING: &str = "Restoring: /mnt/usb/db/bramble-backup.db.gz";
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok("bramble put a 1; bramble backup; bramble backup --refresh-files; bramble backup --off --yes; bramble put late 1");
+    end_k3s_process(&site, "stop");
+    site.ok(&format!("rm /run/service/jobs; cp -r {DB} /mnt/usb/db"));
+    site.ok("bramble put $(bramble get /bootstrap/ --prefix --keys-only) other-ca");
+    end_k3s_process(&site, "stop");
+    site.ok(&format!(
+        "rm /run/service/jobs; cp -r {DB} other; sed -i s/board-/other-/ other/*.txt"
+    ));
+    wipe_card(&site, 1);
+    site.prints("bramble restore /mnt/usb --dry-run", &[RESTORING]);
+
+    site.ok("truncate -s 100 $(ls /mnt/usb/bramble/*.gz | tail -n 1)");
+    site.prints("bramble restore /mnt/usb --dry-run", &["Skipping the damaged", RESTORING]);
+
+    site.ok("cp other/bramble-backup.* /mnt/usb/db");
+    site.prints(
+        "bramble restore /mnt/usb --dry-run",
+        &["Restoring: /mnt/usb/bramble/", "Not chosen: /mnt/usb/db"],
+    );
+}
+
+#[test]
 fn system_old_image_keeps_a_newer_copy_that_is_unpacked_over_it() {
     let Some(site) = Start::Switched.boot() else { return };
     let stores = "/var/lib/bramble/. /var/lib/bramble-backups/.";

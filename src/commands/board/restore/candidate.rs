@@ -43,7 +43,7 @@ pub struct Candidate {
     /// The encryption that the restored store keeps, if it comes from a backup.
     pub encryption: Encryption,
     /// The lines of the report that describe the chosen state.
-    lines: Vec<String>,
+    pub lines: Vec<String>,
 }
 
 impl Candidate {
@@ -92,54 +92,6 @@ impl Candidate {
                 Err(failure(format!("the name of {path:?} is not UTF-8")).hint("rename the file"))
             }
         }
-    }
-
-    /// Takes the state from the snapshot in k3s's `server/db`, if that continues the chosen
-    /// one, as after an outage of the backup disk. The carried files still come from the backup.
-    /// `listed` has the names of all backups at its destination.
-    pub fn or_newer_copy(
-        self,
-        listed: &[String],
-        present: &Present,
-        request: &RestoreArgs,
-        service: &Service,
-        reader: &Reader,
-    ) -> Result<Candidate> {
-        let Some(copy) = k3s_copy::find(service) else { return Ok(self) };
-        // Revisions order only the states of one history. An intact store has just lost against the
-        // backups, and its own copy loses with it.
-        let continues = match &self.file {
-            _ if copy.is_of_present_store && matches!(present, Present::Intact(_)) => false,
-            // The copy may follow a backup at another destination.
-            Some(file) => copy.taken_after == file.name || !listed.contains(&copy.taken_after),
-            None => copy.is_of_present_store,
-        };
-        if !continues || copy.revision <= self.state.revision {
-            return Ok(self);
-        }
-        let Source::File(dir, name) = Source::at(&copy.dir)? else { return Ok(self) };
-        let timeline = Timeline { destination: dir, chains: Vec::new() };
-        let newer = Candidate::file(&timeline, &name, None, present, service, reader);
-        let Candidate { backup, state, lines, .. } = newer.map_err(|error| {
-            error.remedy(format!(
-                "That file has the newest state. To do without it: {} --at {}",
-                request.command(),
-                self.state.revision
-            ))
-        })?;
-        let mut checked = backup.expect("a file has a backup");
-        if let Some(older) = &self.backup {
-            let token_of = |checked: &Checked| -> Result<Option<String>> {
-                let bootstrap = with_progress(|progress| checked.backup.bootstrap(progress))?;
-                Ok(bootstrap.map(|bootstrap| bootstrap.key))
-            };
-            // That destination may be another cluster's.
-            if !listed.contains(&copy.taken_after) && token_of(older)? != token_of(&checked)? {
-                return Ok(self);
-            }
-            checked.backup.attachments = older.backup.attachments.clone();
-        }
-        Ok(Candidate { backup: Some(checked), rolls_forward: false, state, lines, ..self })
     }
 
     /// Describes the present state, the chosen one and the losses.
@@ -215,7 +167,8 @@ impl Candidate {
         Ok(Some(candidate))
     }
 
-    fn file(
+    /// Checks the file `name` of the timeline's destination.
+    pub fn file(
         timeline: &Timeline,
         name: &str,
         at: Option<At>,

@@ -7,6 +7,7 @@
 //! choice.rs     whether the present store or the chosen backup is newer
 //! histories.rs  opens the chosen backup, or asks which history is meant
 //! candidate.rs  what will be restored, and the report of it
+//! newer_copy.rs a newer state in k3s's `server/db`
 //! encryption.rs how the restored store's backups were encrypted
 //! secret_keys.rs the keys that open its Secrets
 //! text.rs       describes a state
@@ -23,6 +24,7 @@ mod choice;
 mod encryption;
 mod histories;
 mod journal;
+mod newer_copy;
 mod present;
 mod replace;
 mod revision;
@@ -168,7 +170,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     }
     let is_search = matches!(source, Source::Scheduled(_)) && request.selection().is_empty();
     let chains = timeline.iter().flatten().flat_map(|timeline| &timeline.chains);
-    let listed = Vec::from_iter(chains.map(|chain| chain.full.name.clone()));
+    let listed = Vec::from_iter(chains.map(|chain| chain.full.clone()));
     let made = Candidate::make(&source, timeline, &present, &ledger, request, service, reader);
     if is_search
         && made.is_err()
@@ -186,7 +188,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
     };
     if is_search {
-        candidate = candidate.or_newer_copy(&listed, &present, request, service, reader)?;
+        candidate = newer_copy::prefer(candidate, &listed, &present, request, service, reader)?;
     }
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bramble_core::backup::{
     Attachments, Compression, Destination, Encoding, K3S_COPIES, K3S_NOTE, Ledger, Recipient,
-    SnapshotWriter, Target, Verifier, is_missing, save,
+    SnapshotWriter, Source, Target, Verifier, is_missing, save,
 };
 use bramble_core::error::Fault;
 use bramble_core::finding::Finding;
@@ -136,15 +136,11 @@ fn refresh_and_record(service: &Service, occasion: Occasion) {
     }
 }
 
-/// k3s's `server/db`, if it has a snapshot.
-fn dir_with_snapshot() -> Option<PathBuf> {
-    let dir = Installation::read().ok()?.settings.server_dir().join("db");
-    K3S_COPIES.iter().any(|name| dir.join(name).is_file()).then_some(dir)
-}
-
 /// The snapshot in k3s's `server/db`.
 pub struct K3sCopy {
     pub dir: PathBuf,
+    /// The name of its file there.
+    pub name: String,
     /// Its revision is at least this one. 0 if that is not recorded.
     pub revision: i64,
     /// The name of the last scheduled backup before it.
@@ -152,16 +148,22 @@ pub struct K3sCopy {
     pub is_of_present_store: bool,
 }
 
+impl K3sCopy {
+    /// The snapshot in k3s's directory at `place`, or in a copy of that.
+    pub fn at(place: &Path, service: &Service) -> Option<K3sCopy> {
+        let Source::File(Destination::Directory(dir), name) = Source::k3s_copy_in(place)? else {
+            return None;
+        };
+        let note = Note::read(&dir).unwrap_or_default();
+        let is_of_present_store = note.is_of(service);
+        let Note { revision, taken_after, .. } = note;
+        Some(K3sCopy { dir, name, revision, taken_after, is_of_present_store })
+    }
+}
+
+/// The snapshot of this board's k3s.
 pub fn find(service: &Service) -> Option<K3sCopy> {
-    let dir = dir_with_snapshot()?;
-    let note = Note::read(&dir).unwrap_or_default();
-    let is_of_present_store = note.is_of(service);
-    Some(K3sCopy {
-        dir,
-        revision: note.revision,
-        taken_after: note.taken_after,
-        is_of_present_store,
-    })
+    K3sCopy::at(&Installation::read().ok()?.settings.server_dir(), service)
 }
 
 /// The directories with the snapshots that were set aside, oldest first.
@@ -180,7 +182,7 @@ pub fn set_aside_dirs() -> Vec<PathBuf> {
 /// k3s's `server/db`, if it has a snapshot and the board knows of no other saved state, as after the
 /// owner has unpacked k3s's directories on a new card.
 pub fn only_saved_state(service: &Service) -> Option<PathBuf> {
-    let dir = dir_with_snapshot()?;
+    let dir = find(service)?.dir;
     let has_no_backups = || {
         let default = Path::new(DEFAULT_BACKUP_DIR);
         is_missing(default)
