@@ -249,6 +249,14 @@ fn system_copy_is_chosen_by_its_note_and_dated_by_its_contents() {
 }
 
 #[test]
+fn system_rewind_reaches_a_revision_that_the_default_log_has_not_sent() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let revision = site.ok(r#"bramble put brief 1 -w fields | sed -n 's/^"Revision" : //p'"#);
+    site.ok(&format!("bramble del brief; bramble restore --at {} --yes", revision.trim()));
+    assert_eq!(site.ok("bramble get brief --print-value-only"), "1\n");
+}
+
+#[test]
 fn system_new_card_finds_the_backup_in_the_unpacked_k3s_directories() {
     let Some(mut site) = Start::Switched.boot() else { return };
     site.write();

@@ -41,7 +41,7 @@ use bramble_core::backup::{
 use bramble_core::escape::shell_word;
 
 use super::machine::store::Store;
-use super::model::backups::k3s_copy;
+use super::model::backups::{back_up, k3s_copy};
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
 use super::model::service::Service;
@@ -112,6 +112,16 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let mut source = source::resolve(request.source.as_deref(), service)?;
     source.check(&request.to_selection()).map_err(misuse)?;
     let journal = LastRestore::read();
+    let is_rewind = request.at.is_some() && request.source.is_none() && !operation.is_resumed;
+    // The default directory's log may be two minutes behind the moment.
+    if is_rewind
+        && !operation.consent.dry_run
+        && service.has_default_backups()
+        && service.is_running()
+        && let Err(error) = back_up(service)
+    {
+        println_escaped!("Warning: the backups may lack the last two minutes: {error}");
+    }
     // If the store were read first, a running member's own log could seem newer than it.
     let mut timeline = source
         .destination()

@@ -33,7 +33,7 @@ use bramble_core::backup::Destination;
 use super::service::Service;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::terminal::Result;
-use change::back_up;
+pub use change::back_up;
 
 pub use carried::refresh_or_warn;
 pub use change::warn_of_shared_device;
