@@ -40,7 +40,9 @@ pub fn is_namespace_default(name: &Name, object: &Value) -> bool {
     let settings = [
         &object["imagePullSecrets"],
         &object["automountServiceAccountToken"],
+        &object["secrets"],
         &object["metadata"]["annotations"],
+        &object["metadata"]["labels"],
     ];
     match (name.resource.as_str(), name.name.as_str()) {
         ("configmaps", "kube-root-ca.crt") => true,

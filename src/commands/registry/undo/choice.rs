@@ -3,7 +3,8 @@
 use bramble_core::backup::{At, format_time};
 use bramble_core::host::system_time;
 
-use super::super::names::enumerate;
+use super::super::lifecycle::helm_record;
+use super::super::names::{CLAIMS, enumerate};
 use super::super::past::{Backups, DEFAULT_SPAN, Relation};
 use super::deletions::Deletion;
 use super::mistakes::{self, Mistake, Query};
@@ -103,6 +104,9 @@ impl UndoCommand<'_> {
         }
         if query.object.is_none() && query.has_name() {
             self.mention_others(&deletions, &found, query.namespace);
+        }
+        if query.object.is_none() {
+            self.mention_routine(&deletions, first_revision(past, &found, query.since), query);
         }
         let mistake =
             if query.object.is_some() { found } else { self.separate(&deletions, found, query)? };
@@ -276,6 +280,29 @@ impl UndoCommand<'_> {
         ));
         println_escaped!("Warning: {problem}");
         if self.consent.dry_run { None } else { Some(problem) }
+    }
+
+    /// Names the objects with data that existed at `revision`, and whose deletion since is taken for
+    /// a controller's everyday work.
+    fn mention_routine(&self, deletions: &[Deletion<'_>], revision: i64, query: &Query<'_>) {
+        let is_passed_over = |deletion: &&Deletion<'_>| {
+            let name = deletion.name;
+            let has_data = [CLAIMS, "secrets", "configmaps"].contains(&name.resource.as_str());
+            let is_in_scope = ["", name.namespace.as_str()].contains(&query.namespace);
+            let has_existed = deletion.created <= revision && deletion.begun_by > revision;
+            let is_routine =
+                deletion.is_routine && deletion.cause.is_none() && helm_record(name).is_none();
+            has_data && is_in_scope && has_existed && is_routine && deletion.is_open(&self.cluster)
+        };
+        let names =
+            Vec::from_iter(deletions.iter().filter(is_passed_over).map(|deletion| deletion.name));
+        if let Some(first) = names.first() {
+            println_escaped!(
+                "Also deleted, as a controller or Helm does routinely: {}. To bring one back, name it: {}",
+                enumerate(&names),
+                command_lines::undo_command(first, revision, self.cluster.past.view)
+            );
+        }
     }
 
     /// Names the other mistakes in `namespace`, because one command can look like several.

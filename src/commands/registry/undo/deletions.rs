@@ -355,7 +355,8 @@ fn is_routine(name: &Name, object: &Value) -> bool {
     match name.resource.as_str() {
         NAMESPACES | DEFINITIONS => false,
         // An owner creates most objects again, but it cannot replace a claim's files.
-        _ if name.resource != CLAIMS && !items(&metadata["ownerReferences"]).is_empty() => true,
+        CLAIMS => metadata["generateName"].is_string(),
+        _ if !items(&metadata["ownerReferences"]).is_empty() => true,
         _ if metadata["generateName"].is_string()
             || metadata["annotations"]["helm.sh/hook"].is_string() =>
         {

@@ -398,3 +398,16 @@ fn token_returns_only_with_its_own_account() {
         &["ServiceAccount default, is gone or was created again"],
     );
 }
+
+#[test]
+fn routine_deletion_of_data_is_named_and_an_edited_default_account_returns() {
+    let store = Store::start();
+    let hook = json!({"metadata": {"annotations": {"helm.sh/hook": "pre-install"}}});
+    store.put("secrets/shop/hook", hook);
+    store.put("serviceaccounts/shop/default", json!({"secrets": [{"name": "hook"}]}));
+    let before = store.pause();
+    store.delete("serviceaccounts/shop/default secrets/shop/hook");
+    let text = store.undo(&format!("--since {before}"), "serviceaccounts/shop/default");
+    let advice = text.split_once("name it: sudo bramble undo ").unwrap().1.lines().next().unwrap();
+    store.undo(advice, "secrets/shop/hook");
+}
