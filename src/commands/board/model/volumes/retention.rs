@@ -4,6 +4,7 @@
 //!   keeps the first copy of each of its last four weeks, and its last complete one.
 //! - A worse copy displaces no better one. Of one run's passes, only the best stays.
 //! - A volume that has vanished with its claim keeps all those for four weeks after the last.
+//! - A snapshot without tags never expires, because the owner's own job may have taken it.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ pub fn expired<'a>(
     is_awaited: &dyn Fn(&str) -> bool,
 ) -> BTreeSet<&'a str> {
     let mut ids = BTreeSet::new();
-    let mut staying = Vec::new();
+    let mut staying =
+        Vec::from_iter(copies.iter().filter(|copy| copy.quality == Quality::Unchecked));
     let of_known = known.values().map(|volume| (volume, selection::fitting(copies, volume, place)));
     for (volume, group) in of_known {
         ids.extend(group.iter().map(|copy| copy.id.as_str()));
@@ -131,5 +133,14 @@ mod tests {
             staying(last().into_iter().chain(successor).collect(), night, true)[0]
         };
         assert_eq!((reused(33), reused(34)), (5, 7));
+    }
+
+    #[test]
+    fn snapshot_without_tags_never_expires() {
+        let untagged =
+            |age: i64| SavedCopy { quality: Quality::Unchecked, ..copy(age, age * 30, None) };
+        let copies = Vec::from_iter((-11..=0).map(untagged));
+        assert_eq!(staying(copies.clone(), 99, true).len(), 12);
+        assert_eq!(staying(copies, 99, false).len(), 12);
     }
 }
