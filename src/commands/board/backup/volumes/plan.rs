@@ -88,6 +88,11 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
     for volume in facts.known().values() {
         earlier.extend(selection::fitting(&facts.copies, volume, place));
     }
+    let last_sequence = earlier.iter().map(|copy| copy.run.sequence).max().unwrap_or_default();
+    // The copies of deleted volumes age by this board's nights, so another board's must not count.
+    if earlier.iter().any(|copy| copy.board == place.node) {
+        earlier.retain(|copy| copy.board == place.node);
+    }
     let newest =
         earlier.iter().map(|copy| copy.run).max_by_key(|run| run.sequence).unwrap_or_default();
     let last_night = earlier.iter().map(|copy| copy.run.night).max().unwrap_or_default();
@@ -98,7 +103,7 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
         JobRecord { repaired_in: newest.repaired_in, ..JobRecord::default() }
     };
     let run = Run {
-        sequence: newest.sequence + 1,
+        sequence: last_sequence + 1,
         night: last_night + i64::from(!is_extra),
         repaired_in: last.repaired_in,
     };
@@ -213,5 +218,16 @@ mod tests {
             let next = decide(&NightFacts { last: plan.record, ..facts });
             assert_eq!(next.saves[0].parent.is_none(), rereads);
         }
+    }
+
+    #[test]
+    fn moved_volume_raises_the_sequence_number_but_not_the_night() {
+        let moved = SavedCopy { board: "pi2".into(), ..copy(60, 60, Some("pv")) };
+        let mut facts = facts();
+        facts.copies[0].volume = Volume::unclaimed("deleted");
+        facts.present.insert("a".into(), moved.volume.clone());
+        facts.copies.insert(0, moved);
+        let run = decide(&facts).run;
+        assert_eq!((run.sequence, run.night), (61, 5));
     }
 }
