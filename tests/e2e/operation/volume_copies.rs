@@ -176,7 +176,7 @@ fn system_slow_another_board_restores_a_named_copy_and_overwrites_nothing() {
 fn system_restore_takes_the_newest_or_the_named_copy_and_goes_beside_files() {
     let Some(site) = boot_claimed() else { return };
     site.ok(&format!(
-        "echo first >{PHOTO}; install -D k3s {DIR}/cache/big; touch {DIR}/cache/.nobackup; {RUN}"
+        "echo first >{PHOTO}; install -D k3s {DIR}/cache/big; touch {DIR}/cache/.nobackup {STORAGE}/.nobackup; {RUN}"
     ));
     site.prints("bramble status", &["1 of 1 saved", "without cache in shop/data"]);
     site.ok(&format!(

@@ -30,6 +30,8 @@ use crate::terminal::{CommandError, Result, failure};
 
 /// restic's exit code if it has saved a snapshot without some files.
 const SOME_UNREAD: i32 = 3;
+/// The most directories that a copy records as left out. Each takes a tag.
+const MAX_LEFT_OUT: usize = 20;
 
 /// The result of saving one volume, unless that has failed.
 pub enum Outcome {
@@ -192,15 +194,19 @@ impl Saver<'_> {
             run: self.run,
             bytes: Some(tree.bytes),
             sparse_files: tree.sparse_files.clone(),
-            left_out: tree.left_out.clone(),
+            left_out: tree.left_out.iter().take(MAX_LEFT_OUT).cloned().collect(),
             ..SavedCopy::default()
         };
         let mut command = self.job.restic.command(&["backup", "--json", "--quiet"]);
         command.args(copy.labels());
         command.arg(parent.map_or("--force".to_owned(), |id| format!("--parent={id}")));
-        command.args(MARKERS.map(|marker| format!("--exclude-if-present={marker}")));
-        let mut patterns = Vec::from_iter(self.excluded.iter().map(|path| restic::pattern(path)));
-        patterns.extend(self.holds_repository.then(|| restic::pattern(&self.dir) + "/*"));
+        // restic's `--exclude-if-present` would also obey a marker above the volume.
+        let contents = |dir: &String| {
+            restic::pattern(&PathBuf::from_iter(self.dir.join(dir).components())) + "/*"
+        };
+        let mut patterns = Vec::from_iter(tree.left_out.iter().map(contents));
+        patterns.extend(MARKERS.map(|marker| format!("!{marker}")));
+        patterns.extend(self.excluded.iter().map(|path| restic::pattern(path)));
         command.args(patterns.iter().map(|pattern| format!("--exclude={pattern}")));
         restic::execute(command.arg(&self.dir), &|_| self.job.is_full())
     }

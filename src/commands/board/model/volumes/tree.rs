@@ -11,8 +11,6 @@ use walkdir::os::unix::MetadataExt as _;
 
 /// A directory that has one of these files is left out.
 pub const MARKERS: [&str; 2] = [".nobackup", "CACHEDIR.TAG"];
-/// The most such directories that are recorded. Each takes a tag.
-const MAX_LEFT_OUT: usize = 20;
 /// The unit of `st_blocks`, in bytes.
 const BLOCK_BYTES: u64 = 512;
 /// A file counts as sparse if its holes have at least this many bytes.
@@ -30,7 +28,7 @@ pub struct Tree {
     pub bytes: u64,
     /// The relative paths of the files with the largest holes.
     pub sparse_files: Vec<String>,
-    /// The relative paths of the first directories that have one of the [`MARKERS`].
+    /// The relative paths of the directories that have one of the [`MARKERS`].
     pub left_out: Vec<String>,
     /// The files that differ from an earlier scan.
     changed: Vec<PathBuf>,
@@ -56,9 +54,7 @@ impl Tree {
             let relative = entry.path().trim_prefix(dir);
             let has = |marker: &&str| entry.path().join(marker).symlink_metadata().is_ok();
             if file.is_dir() && MARKERS.iter().any(has) {
-                if tree.left_out.len() < MAX_LEFT_OUT {
-                    tree.left_out.push(relative.to_string_lossy().into_owned());
-                }
+                tree.left_out.push(relative.to_string_lossy().into_owned());
                 entries.skip_current_dir();
                 continue;
             }
