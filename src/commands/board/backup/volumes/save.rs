@@ -4,6 +4,8 @@
 //! restic's pass. Otherwise a second pass reads what has changed, and then a third while the writers
 //! are frozen. Only the metadata decides, so a writer that escapes the freeze causes no wrong verdict.
 //!
+//! A long write changes them only when it begins, so the first scan waits for its end.
+//!
 //! A write through a mapping changes a file's times only if its page is clean. So:
 //!
 //! - A pass scans, and then syncs. Every later write shows in the second scan, or in the next run.

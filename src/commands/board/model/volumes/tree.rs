@@ -5,7 +5,9 @@ use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
+use rustix::fs::{
+    AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, lremovexattr, utimensat,
+};
 use walkdir::WalkDir;
 use walkdir::os::unix::MetadataExt as _;
 
@@ -40,7 +42,8 @@ impl Tree {
         Tree { left_out: vec![String::new()], ..Tree::default() }
     }
 
-    /// Leaves out the `excluded` directories, and what cannot be read. restic reports that.
+    /// Leaves out the `excluded` directories, and what cannot be read. restic reports that. Without an
+    /// `earlier` scan, it waits for the writes that are under way.
     pub fn scan(dir: &Path, excluded: &[PathBuf], earlier: Option<&Tree>) -> Tree {
         let mut tree = Tree::default();
         let mut linked = HashSet::new();
@@ -63,6 +66,9 @@ impl Tree {
             (file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()).hash(&mut hasher);
             let stamp = hasher.finish();
             tree.stamps.insert(stamp);
+            if file.is_file() && earlier.is_none() {
+                wait_for_writes(entry.path());
+            }
             if file.is_file() && earlier.is_some_and(|earlier| !earlier.stamps.contains(&stamp)) {
                 tree.changed.push(entry.path().to_owned());
             }
@@ -96,6 +102,12 @@ impl Tree {
     }
 }
 
+/// A `write` sets the file's times when it begins, and holds the inode's lock until it ends.
+/// `removexattr` takes that lock, and then refuses a name in an unknown namespace without any I/O.
+fn wait_for_writes(file: &Path) {
+    _ = lremovexattr(file, "bramble.none");
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};
@@ -122,5 +134,19 @@ mod tests {
         assert_eq!(scan().stamps, before.stamps);
         fs::rename(path("link"), path("other")).unwrap();
         assert_ne!(scan().stamps, before.stamps);
+    }
+
+    #[test]
+    fn scan_outlasts_a_write_that_has_begun() {
+        const BYTES: usize = 128 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = File::create(dir.path().join("table")).unwrap();
+        let length = || fs::metadata(dir.path().join("table")).unwrap().len();
+        let writer = std::thread::spawn(move || std::io::Write::write(&mut file, &vec![0; BYTES]));
+        while length() == 0 && !writer.is_finished() {
+            std::thread::yield_now();
+        }
+        Tree::scan(dir.path(), &[], None);
+        assert_eq!(length(), writer.join().unwrap().unwrap() as u64);
     }
 }
