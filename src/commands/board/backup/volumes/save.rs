@@ -79,7 +79,8 @@ impl Job {
         let saver = Saver { job: self, save, run, dir, excluded, holds_repository };
         let last = saver.take_passes();
         // A name that is not UTF-8 has lost its bytes, and must not pass for a deleted directory.
-        if !saver.dir.exists() && !volume.name.contains(char::REPLACEMENT_CHARACTER) {
+        let is_deleted = saver.dir.try_exists().is_ok_and(|exists| !exists);
+        if is_deleted && !volume.name.contains(char::REPLACEMENT_CHARACTER) {
             self.volumes.check_is_mounted(&volume.name)?;
             println_escaped!("{volume} has been deleted meanwhile.");
             return Ok(Outcome::Unmarked);

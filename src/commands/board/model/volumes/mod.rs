@@ -182,11 +182,11 @@ impl Volumes {
         volumes.map(|volume| (volume.name.clone(), volume)).collect()
     }
 
-    /// The volumes that exist: the `claimed` ones, and the other directories beside those. Fails if
-    /// a directory cannot be read.
+    /// The volumes that may exist: the `claimed` ones, the other directories beside those, and each
+    /// parent of a nested volume that has files of its own. Fails if a directory cannot be listed.
     pub fn present(&self, claimed: &VolumeSet) -> io::Result<VolumeSet> {
         let mut present = claimed.clone();
-        present.retain(|name, _| self.dir.join(name).is_dir());
+        present.retain(|name, _| self.may_be_dir(name));
         let parents = parents(claimed);
         for parent in &parents {
             let entries = match fs::read_dir(self.dir.join(parent)) {
@@ -197,13 +197,34 @@ impl Volumes {
                 let entry = entry?;
                 let path = parent.join(entry.file_name());
                 let name = path.to_string_lossy();
-                if entry.file_type()?.is_dir() && !parents.contains(&path) && self.is_volume(&name)
-                {
-                    present.entry(name.to_string()).or_insert_with(|| Volume::unclaimed(&name));
+                if parents.contains(&path) || !self.is_volume(&name) {
+                    continue;
+                }
+                // A link within the storage directory is only another name for a volume.
+                let is_alias = entry.file_type()?.is_symlink() && entry.path().exists() && {
+                    let target = self.path(&name);
+                    target.starts_with(&self.dir)
+                        || self.dir.starts_with(&target)
+                        || self.excluded.contains(&target)
+                };
+                let volume = if self.may_be_dir(&name) { &path } else { parent }.to_string_lossy();
+                if !is_alias && self.is_volume(&volume) {
+                    present.entry(volume.to_string()).or_insert_with(|| Volume::unclaimed(&volume));
                 }
             }
         }
         Ok(present)
+    }
+
+    /// Whether `name` leads to a directory, or else a read error or a missing disk hides what it is.
+    fn may_be_dir(&self, name: &str) -> bool {
+        match self.dir.join(name).metadata() {
+            Ok(entry) => entry.is_dir(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.check_is_mounted(name).is_err()
+            }
+            Err(error) => error.kind() != io::ErrorKind::NotADirectory,
+        }
     }
 
     /// Whether `name`, which may come from a snapshot, can be that of a volume.
@@ -294,5 +315,28 @@ mod tests {
         let present = Vec::from_iter(volumes.present(&claimed).unwrap().into_keys());
         assert_eq!(present, ["a", "a/inner/x", "other", "shop/data", "shop/old"]);
         assert!(!["", "/", "../etc", "a/../../b"].iter().any(|name| volumes.is_volume(name)));
+    }
+
+    #[test]
+    fn linked_and_unreachable_volumes_and_files_beside_nested_ones_are_listed() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().canonicalize().unwrap().join("storage");
+        for name in ["media/films", "../ssd"] {
+            fs::create_dir_all(dir.join(name)).unwrap();
+        }
+        fs::write(dir.join("media/library.db"), "").unwrap();
+        for (link, target) in [
+            ("linked", "../ssd"),
+            ("unplugged", "../usb"),
+            ("alias", "media"),
+            ("unreadable", "unreadable"),
+        ] {
+            std::os::unix::fs::symlink(target, dir.join(link)).unwrap();
+        }
+        let volumes = Volumes { named_dir: dir.clone(), dir, ..Volumes::default() };
+        let claimed =
+            ["media/films", "unreadable"].map(|name| (name.into(), Volume::unclaimed(name)));
+        let present = Vec::from_iter(volumes.present(&claimed.into()).unwrap().into_keys());
+        assert_eq!(present, ["linked", "media", "media/films", "unplugged", "unreadable"]);
     }
 }
