@@ -121,7 +121,8 @@ fn compare(
         path: Some(volumes.dir.join(name)),
         ..Claim::default()
     }));
-    let of_claims = claims.iter().map(|claim| (claim, claim.volume(volumes)));
+    let saved_as = |claim: &Claim| claimed.get(&claim.volume(volumes)?.name).cloned();
+    let of_claims = claims.iter().map(|claim| (claim, saved_as(claim)));
     let of_others = others.iter().map(|other| (other, Some(Volume::unclaimed(&other.name))));
     let dirs = claims.iter().filter_map(|claim| claim.path.as_ref());
     let dirs = Vec::from_iter(dirs.chain([&volumes.dir]));

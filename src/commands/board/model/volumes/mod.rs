@@ -177,9 +177,11 @@ impl Volumes {
     }
 
     /// The volumes that the `claims` have on this board, whether their directories exist or not.
+    /// Of several PersistentVolumes with one directory, a bound one stands for all.
     pub fn claimed(&self, claims: &[Claim]) -> VolumeSet {
-        let volumes = claims.iter().filter_map(|claim| claim.volume(self));
-        volumes.map(|volume| (volume.name.clone(), volume)).collect()
+        let mut volumes = Vec::from_iter(claims.iter().filter_map(|claim| claim.volume(self)));
+        volumes.sort_by_key(|volume| !volume.is_released);
+        volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect()
     }
 
     /// The volumes that may exist: the `claimed` ones, the other directories beside those, and each
@@ -338,5 +340,18 @@ mod tests {
             ["media/films", "unreadable"].map(|name| (name.into(), Volume::unclaimed(name)));
         let present = Vec::from_iter(volumes.present(&claimed.into()).unwrap().into_keys());
         assert_eq!(present, ["linked", "media", "media/films", "unplugged", "unreadable"]);
+    }
+
+    #[test]
+    fn bound_claim_stands_for_a_shared_directory() {
+        let volumes = Volumes { named_dir: "/s".into(), ..Volumes::default() };
+        let claim = |name: &str, is_released| Claim {
+            name: name.into(),
+            is_released,
+            path: Some("/s/a".into()),
+            ..Claim::default()
+        };
+        let claims = [claim("first", true), claim("bound", false), claim("last", true)];
+        assert_eq!(volumes.claimed(&claims)["a"].to_string(), "bound");
     }
 }
