@@ -15,7 +15,7 @@ use crate::terminal::{Result, failure};
 ///
 /// | The copy and the volume | The copy fits if it has |
 /// |---|---|
-/// | Both have a PersistentVolume | The same one, or else the same claim and directory |
+/// | Both have a PersistentVolume | The same one, or else the same claim and directory, unless it is a successor's |
 /// | One has none | The same directory, on the same board |
 ///
 /// The provisioner's names are unique, so a board's name does not matter for its volumes. Two boards
@@ -42,6 +42,14 @@ pub fn fitting<'a>(
         fitting.retain(|copy| is_own(copy) || volume.is_provisioned);
         // Release 0.10.0 numbered each board's copies apart, so a higher number alone proves nothing.
         fitting.sort_by_key(|copy| !is_own(copy) && copy.time < last_own.time);
+    }
+    // Another PersistentVolume that was saved after this one's last copy has succeeded it.
+    let has_same_object =
+        |copy: &&SavedCopy| copy.volume.persistent_volume == volume.persistent_volume;
+    if volume.persistent_volume.is_some()
+        && let Some(last) = fitting.iter().position(has_same_object)
+    {
+        fitting.extract_if(..last, |copy| copy.volume.persistent_volume.is_some()).for_each(drop);
     }
     fitting
 }
@@ -219,5 +227,15 @@ pub mod tests {
         );
         let numbers = [4, 5, 6, 7].map(|number| select(At::Revision(number)).unwrap());
         assert_eq!(numbers, [Some(4), None, Some(6), Some(7)]);
+    }
+
+    #[test]
+    fn volume_inherits_the_copies_of_its_predecessor_but_not_of_its_successor() {
+        let first = copy(1, 1, Some("first"));
+        let mut next = copy(2, 2, Some("next"));
+        next.volume.claim.clone_from(&first.volume.claim);
+        let copies = [next, first];
+        assert_eq!(ids(&copies, &copies[0].volume), "2 1");
+        assert_eq!(ids(&copies, &copies[1].volume), "1");
     }
 }
