@@ -157,6 +157,7 @@ impl Job {
         Ok(NightFacts {
             present: list(&self.volumes, &claimed)?,
             claimed,
+            knows_claims,
             awaited: Awaited::read(),
             copies: catalog.copies,
             today: TimeZone::system().to_datetime(now).date(),

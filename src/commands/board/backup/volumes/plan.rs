@@ -32,6 +32,8 @@ pub struct NightFacts {
     pub present: VolumeSet,
     /// While the store is off, these are the volumes that had claims when they were saved.
     pub claimed: VolumeSet,
+    /// Whether the store has told all of them.
+    pub knows_claims: bool,
     pub awaited: Option<Awaited>,
     /// From the newest.
     pub copies: Vec<SavedCopy>,
@@ -59,6 +61,8 @@ pub struct Save {
     pub parent: Option<String>,
     /// The volume awaits its files, so this copy displaces none.
     pub is_awaited: bool,
+    /// As in [`SavedCopy`].
+    pub is_assumed: bool,
     /// The snapshots that expire early if the volume does not fit, from the oldest.
     pub expendable: Vec<String>,
 }
@@ -138,6 +142,7 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
             volume: volume.clone(),
             parent: fitting.iter().find(is_trusted).map(|copy| copy.id.clone()),
             is_awaited,
+            is_assumed: !facts.knows_claims,
             expendable: expendable.into_iter().map(str::to_owned).collect(),
         }
     };

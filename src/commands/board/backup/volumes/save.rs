@@ -194,6 +194,7 @@ impl Saver<'_> {
             board: self.job.volumes.node.clone(),
             volume: self.save.volume.clone(),
             quality: if self.save.is_awaited { Quality::Awaited } else { Quality::Incomplete },
+            is_assumed: self.save.is_assumed,
             run: self.run,
             bytes: Some(tree.bytes),
             sparse_files: tree.sparse_files.clone(),

@@ -16,6 +16,7 @@
 //! | `bramble-repaired=NUMBER` | The night of the repository's last repair, for as long as earlier copies lack what that has dropped |
 //! | `bramble-name=PATH` | The directory, relative to the storage directory if it is below that |
 //! | `bramble-pv=NAME`, `bramble-claim=NAMESPACE/NAME` | The PersistentVolume and its claim, if there was one |
+//! | `bramble-assumed` | The store did not confirm those two, so the volume may have moved to another board |
 //! | `bramble-bytes=NUMBER` | The space that the files took |
 //! | `bramble-sparse=PATH` | One for each file with large holes |
 //! | `bramble-left-out=PATH` | One for each directory that was left out. The empty path is the volume |
@@ -55,6 +56,7 @@ const REPAIRED: &str = "bramble-repaired=";
 const NAME: &str = "bramble-name=";
 const PERSISTENT_VOLUME: &str = "bramble-pv=";
 const CLAIM: &str = "bramble-claim=";
+const ASSUMED: &str = "bramble-assumed";
 const BYTES: &str = "bramble-bytes=";
 const SPARSE: &str = "bramble-sparse=";
 const LEFT_OUT: &str = "bramble-left-out=";
@@ -84,6 +86,9 @@ pub struct SavedCopy {
     /// The name of the Node that has saved it.
     pub board: String,
     pub volume: Volume,
+    /// Whether its PersistentVolume was taken from an earlier copy, because the store was off.
+    #[serde(skip)]
+    pub is_assumed: bool,
     /// The volume's directory in the snapshot.
     pub path: PathBuf,
     pub quality: Quality,
@@ -253,6 +258,7 @@ impl Snapshot {
                 claim: self.values(CLAIM).next(),
                 ..Volume::default()
             },
+            is_assumed: self.has_tag(ASSUMED),
             run: Run {
                 sequence: number(SEQUENCE)?,
                 night: number(NIGHT)?,
@@ -339,6 +345,7 @@ impl SavedCopy {
         tags.extend(run.repaired_in.map(|night| (REPAIRED, night.to_string())));
         tags.extend(volume.persistent_volume.clone().map(|name| (PERSISTENT_VOLUME, name)));
         tags.extend(volume.claim.clone().map(|name| (CLAIM, name)));
+        tags.extend(self.is_assumed.then(|| (ASSUMED, String::new())));
         tags.extend(self.sparse_files.iter().map(|path| (SPARSE, path.clone())));
         tags.extend(self.left_out.iter().map(|path| (LEFT_OUT, path.clone())));
         let flags = tags.into_iter().map(|(key, value)| format!("--tag={key}{}", escape(&value)));

@@ -20,7 +20,8 @@ use crate::terminal::{Result, failure};
 ///
 /// The provisioner's names are unique, so a board's name does not matter for its volumes. Two boards
 /// can have different files under a name that the owner has chosen. Such a volume takes another
-/// board's copies only while it has none here.
+/// board's copies only while it has none here. So does any volume if that board had no store, which
+/// would have told it that the volume has left.
 pub fn fitting<'a>(
     copies: &'a [SavedCopy],
     volume: &Volume,
@@ -39,7 +40,7 @@ pub fn fitting<'a>(
     };
     let mut fitting = Vec::from_iter(copies.iter().filter(fits));
     if let Some(last_own) = fitting.iter().copied().find(|copy| is_own(copy)) {
-        fitting.retain(|copy| is_own(copy) || volume.is_provisioned);
+        fitting.retain(|copy| is_own(copy) || volume.is_provisioned && !copy.is_assumed);
         // Release 0.10.0 numbered each board's copies apart, so a higher number alone proves nothing.
         fitting.sort_by_key(|copy| !is_own(copy) && copy.time < last_own.time);
     }
@@ -203,6 +204,8 @@ pub mod tests {
         let own = copy(3, 30, Some("pv"));
         let provisioned = Volume { is_provisioned: true, ..own.volume.clone() };
         assert_eq!(ids(&[other(4, 40), own.clone()], &provisioned), "4 3");
+        let leftover = SavedCopy { is_assumed: true, ..other(4, 40) };
+        assert_eq!(ids(&[leftover, own.clone()], &provisioned), "3");
         assert_eq!(ids(&[other(9, 9), own.clone()], &provisioned), "3 9");
         assert_eq!(ids(&[other(4, 40), own.clone()], &own.volume), "3");
         assert_eq!(ids(&[other(4, 40)], &own.volume), "4");
