@@ -61,8 +61,9 @@ pub struct Save {
     pub parent: Option<String>,
     /// The volume awaits its files, so this copy displaces none.
     pub is_awaited: bool,
-    /// As in [`SavedCopy`].
+    /// These two are as in [`SavedCopy`].
     pub is_assumed: bool,
+    pub deleted: Vec<String>,
     /// The snapshots that expire early if the volume does not fit, from the oldest.
     pub expendable: Vec<String>,
 }
@@ -129,19 +130,25 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
         is_synced: true,
         ..last
     };
+    let awaits = |name: &str| facts.awaited.as_ref().is_some_and(|all| !all.has_own_files(name));
+    // An agent has no PersistentVolumes, whose absence would tell a restore that a volume is deleted.
+    let remaining = selection::remaining(&facts.copies, &facts.known(), place);
+    let vanished = remaining.iter().map(|group| &group[0].volume);
+    let deleted = vanished.filter(|volume| volume.claim.is_none() && !awaits(&volume.name));
+    let deleted = Vec::from_iter(deleted.map(|volume| volume.name.clone()));
     let save = |volume: &Volume| {
         let fitting = selection::fitting(&facts.copies, volume, place);
         let is_trusted = |copy: &&&SavedCopy| {
             let is_here = copy.board == place.node && copy.volume.name == volume.name;
             is_here && copy.quality == Quality::Complete && copy.run.sequence >= record.trusted_from
         };
-        let is_awaited = facts.awaited.as_ref().is_some_and(|all| !all.has_own_files(&volume.name))
-            && selection::newest(&fitting).is_some();
+        let is_awaited = awaits(&volume.name) && selection::newest(&fitting).is_some();
         let expendable = if is_awaited { Vec::new() } else { retention::expendable(&fitting) };
         Save {
             volume: volume.clone(),
             parent: fitting.iter().find(is_trusted).map(|copy| copy.id.clone()),
             is_awaited,
+            deleted: deleted.clone(),
             is_assumed: !facts.knows_claims,
             expendable: expendable.into_iter().map(str::to_owned).collect(),
         }
@@ -234,5 +241,18 @@ mod tests {
         facts.copies.insert(0, moved);
         let run = decide(&facts).run;
         assert_eq!((run.sequence, run.night), (61, 5));
+    }
+
+    #[test]
+    fn vanished_directory_is_deleted_unless_it_is_awaited() {
+        let mut facts = facts();
+        facts.copies.push(SavedCopy {
+            volume: Volume::unclaimed("old"),
+            path: "/old".into(),
+            ..copy(8, 3, None)
+        });
+        assert_eq!(decide(&facts).saves[0].deleted, ["old"]);
+        facts.awaited = Some(Awaited::default());
+        assert!(decide(&facts).saves[0].deleted.is_empty());
     }
 }

@@ -195,6 +195,7 @@ impl Saver<'_> {
             volume: self.save.volume.clone(),
             quality: if self.save.is_awaited { Quality::Awaited } else { Quality::Incomplete },
             is_assumed: self.save.is_assumed,
+            deleted: self.save.deleted.clone(),
             run: self.run,
             bytes: Some(tree.bytes),
             sparse_files: tree.sparse_files.clone(),

@@ -20,6 +20,7 @@
 //! | `bramble-bytes=NUMBER` | The space that the files took |
 //! | `bramble-sparse=PATH` | One for each file with large holes |
 //! | `bramble-left-out=PATH` | One for each directory that was left out. The empty path is the volume |
+//! | `bramble-deleted=PATH` | One for each volume without a claim that has copies, but that the run has seen to be gone |
 //!
 //! A value has `%`, commas and white space percent-encoded.
 //!
@@ -60,6 +61,7 @@ const ASSUMED: &str = "bramble-assumed";
 const BYTES: &str = "bramble-bytes=";
 const SPARSE: &str = "bramble-sparse=";
 const LEFT_OUT: &str = "bramble-left-out=";
+const DELETED: &str = "bramble-deleted=";
 const AWAITS: &str = "bramble-awaits=";
 const HOST_PREFIX: &str = "bramble@";
 /// The job of release 0.7.0's guide has saved its own units too.
@@ -103,6 +105,9 @@ pub struct SavedCopy {
     pub sparse_files: Vec<String>,
     /// The relative paths of the directories that the owner has left out.
     pub left_out: Vec<String>,
+    /// The names of the volumes without a claim that had been deleted before its run.
+    #[serde(skip)]
+    pub deleted: Vec<String>,
 }
 
 /// The place of one run of the job among the others.
@@ -267,6 +272,7 @@ impl Snapshot {
             bytes: self.values(BYTES).find_map(|bytes| bytes.parse().ok()),
             sparse_files: self.values(SPARSE).filter(|path| is_below(path)).collect(),
             left_out: self.values(LEFT_OUT).collect(),
+            deleted: self.values(DELETED).collect(),
             ..common
         })
     }
@@ -348,6 +354,7 @@ impl SavedCopy {
         tags.extend(self.is_assumed.then(|| (ASSUMED, String::new())));
         tags.extend(self.sparse_files.iter().map(|path| (SPARSE, path.clone())));
         tags.extend(self.left_out.iter().map(|path| (LEFT_OUT, path.clone())));
+        tags.extend(self.deleted.iter().map(|name| (DELETED, name.clone())));
         let flags = tags.into_iter().map(|(key, value)| format!("--tag={key}{}", escape(&value)));
         flags.chain([format!("--host={HOST_PREFIX}{}", self.board)]).collect()
     }

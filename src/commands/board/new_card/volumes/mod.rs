@@ -175,10 +175,16 @@ impl VolumeRestore {
                 )
             }
             // A later claim may have the same name.
-            VolumeAction::Skip => format!(
-                "- Leaving out {volume}, whose PersistentVolume is not in the store. It has {copy}. To get it: {}",
-                self.command(volume.persistent_volume.as_deref())
-            ),
+            VolumeAction::Skip => {
+                let (why, name) = match &volume.persistent_volume {
+                    Some(name) => ("whose PersistentVolume is not in the store", name),
+                    None => ("which was gone before the last backup", &volume.name),
+                };
+                format!(
+                    "- Leaving out {volume}, {why}. It has {copy}. To get it: {}",
+                    self.command(Some(name))
+                )
+            }
             _ => format!("- Keeping the files of {volume}, which has {copy}."),
         }
     }

@@ -72,7 +72,7 @@ pub enum VolumeAction {
     KeepInDoubt,
     /// The volume is claimed, but has neither a directory nor a copy.
     Lost,
-    /// The store lacks the volume's PersistentVolume, so it returns only by its name.
+    /// The store lacks the volume's PersistentVolume, or a run has seen it deleted. It returns only by its name.
     Skip,
 }
 
@@ -136,7 +136,12 @@ fn all(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
     let mut steps = Vec::new();
     for group in selection::remaining(&facts.copies, &wanted, &facts.place) {
         let volume = &group[0].volume;
-        if volume.claim.is_none() {
+        let tells_of_deletion = |later: &SavedCopy| {
+            let is_later =
+                later.board == facts.place.node && later.run.sequence > group[0].run.sequence;
+            is_later && later.deleted.contains(&volume.name)
+        };
+        if volume.claim.is_none() && !facts.copies.iter().any(tells_of_deletion) {
             wanted.entry(volume.name.clone()).or_insert_with(|| volume.clone());
         } else if wanted.contains_key(&volume.name) || !facts.existing.contains(&volume.name) {
             let step = step(facts, volume)?;
@@ -235,6 +240,9 @@ mod tests {
             ("used", Keep),
         ];
         assert_eq!(actions(&facts()), expected.map(|(name, action)| (name.to_owned(), action)));
+        let mut later = facts();
+        later.copies[0].deleted = vec!["removed".into()];
+        assert_eq!(actions(&later)[4].1, Skip);
         let awaited = Some(Awaited::default());
         assert_eq!(actions(&VolumeFacts { awaited, ..facts() })[5].1, KeepInDoubt);
     }
