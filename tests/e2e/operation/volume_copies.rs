@@ -228,6 +228,13 @@ fn system_slow_volume_that_does_not_fit_expires_its_oldest_copies() {
     site.run(&format!("{RESTORE} shop/data --at 1")).failure(1, "needs a copy");
 }
 
+#[test]
+fn system_slow_repository_in_the_storage_directory_is_no_volume() {
+    let Some(site) = boot() else { return };
+    site.ok("echo default-local-storage-path: /mnt/usb/volumes >/etc/rancher/k3s/config.yaml; install -D k3s /mnt/usb/volumes/pvc/photo");
+    site.prints(&format!("bramble backup /mnt/usb; {RUN}"), &["Saved 1 volume."]);
+}
+
 /// A cgroup that only this test uses.
 struct Cgroup(PathBuf);
 

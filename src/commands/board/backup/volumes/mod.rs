@@ -105,7 +105,7 @@ pub fn back_up_volumes() -> Result<()> {
         return readable;
     }
     let restic = Restic::new(Repository::of(&service)?)?;
-    volumes.excluded.extend(restic.repository.dir().map(Path::to_owned));
+    volumes.excluded.extend(restic.repository.own_dirs());
     let catalog = password::open(&restic, &service, &|| {
         Catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
     })?;

@@ -136,13 +136,9 @@ impl Volumes {
         };
         let settings = recorded.as_ref().unwrap_or(&k3s.settings);
         let backups = service.variable("ETCD_BACKUP_DIR").map(Path::new);
-        let repository = Repository::unverified(service).ok();
-        let own = [
-            backups,
-            Some(&service.config.data_dir),
-            repository.as_ref().and_then(Repository::dir),
-        ];
-        let excluded = own.into_iter().flatten().map(Path::to_owned).collect();
+        let own = backups.into_iter().chain([&*service.config.data_dir]);
+        let mut excluded = Vec::from_iter(own.map(Path::to_owned));
+        excluded.extend(Repository::unverified(service).iter().flat_map(Repository::own_dirs));
         Ok(Volumes { hosts, excluded, ..Volumes::at(settings, record.as_ref()) })
     }
 

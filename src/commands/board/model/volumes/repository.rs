@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{Destination, check_responds, is_missing};
 use bramble_core::config::BucketSettings;
@@ -26,6 +26,8 @@ use crate::terminal::{CommandError, Result, failure};
 
 /// The name of the default repository's directory.
 pub const DIR_NAME: &str = "volumes";
+/// The directories in a repository.
+const PARTS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
 
 /// A repository, which may not exist yet.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,6 +166,12 @@ impl Repository {
         let location = &self.variables[VARIABLE];
         let is_url = !location.starts_with('/') && location.contains(':');
         location.strip_prefix("local:").or((!is_url).then_some(location)).map(Path::new)
+    }
+
+    /// That directory and those in it, which would pass for volumes if it is k3s's storage directory.
+    pub fn own_dirs(&self) -> Vec<PathBuf> {
+        let Some(dir) = self.dir() else { return Vec::new() };
+        PARTS.iter().map(|part| dir.join(part)).chain([dir.to_owned()]).collect()
     }
 
     /// Its place, for a message. The owner's URL may have a password.
