@@ -33,6 +33,8 @@ const HAS_LOCKED: (u32, u32) = (0, 17);
 const MAX_UNSEEN_LOCKS: usize = 3;
 /// restic's variable for its cache. The unit names a directory in memory.
 const CACHE: &str = "RESTIC_CACHE_DIR";
+/// restic's variable for the host name. Since 0.17, it would hide the copies, which have their own.
+const HOST: &str = "RESTIC_HOST";
 /// How long another board's lock is waited for. Its first backup may take hours.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The bounds of the pause between two looks at the locks, each of which derives the key again.
@@ -118,6 +120,7 @@ impl Restic {
         command
             .args(&words[1..])
             .envs(variables)
+            .env_remove(HOST)
             .args(flags)
             .arg("--password-file")
             .arg(&self.password);
@@ -275,4 +278,23 @@ pub fn parse_time(text: &str) -> Option<Duration> {
 pub fn pattern(path: &Path) -> String {
     let escape = |text: String, sign| text.replace(sign, &format!("\\{sign}"));
     ['\\', '*', '?', '['].into_iter().fold(path.display().to_string(), escape)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::settings::VARIABLE;
+    use super::*;
+
+    #[test]
+    fn host_name_of_the_owner_does_not_reach_restic() {
+        let variables = [(VARIABLE.into(), "rest:nas".into()), (HOST.into(), "pi".into())].into();
+        let repository = Repository { variables, ..Repository::default() };
+        let restic = Restic { repository, password: PASSWORD.into(), version: OLDEST };
+        assert!(
+            restic
+                .command(&["snapshots"])
+                .get_envs()
+                .any(|(name, value)| name == HOST && value.is_none())
+        );
+    }
 }
