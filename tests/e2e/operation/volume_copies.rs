@@ -52,7 +52,7 @@ fn system_slow_damaged_file_is_marked_whatever_the_wording() {
     let Some(site) = boot_claimed() else { return };
     // The film has several blobs, in a pack of its own.
     site.ok(&format!(
-        "rm {PHOTO}; head -c 3M /dev/urandom >'{DIR}/a: film'; {RUN}
+        "rm {PHOTO}; head -c 3M /dev/urandom >'{DIR}/a: film'; ln '{DIR}/a: film' {DIR}/link; {RUN}
         pack=$(ls -S /mnt/usb/volumes/data/*/* | head -n 1)
         install k3s {PHOTO}; {RUN}; rm -r {DIR}
         printf XXXX | dd of=$pack bs=1 seek=20 conv=notrunc"
@@ -62,7 +62,9 @@ fn system_slow_damaged_file_is_marked_whatever_the_wording() {
         r#"$real "$@" 2>/root/said; code=$?; sed "s/ignoring error for/oops/; s/There were/seen/" /root/said >&2; exit $code"#,
     );
     site.run(RESTORE).failure(1, "could not restore ./a: film");
-    site.ok(&format!("cmp k3s {PHOTO}; test ! -e '{DIR}/a: film'; rm -r {DIR}"));
+    site.ok(&format!(
+        "cmp k3s {PHOTO}; test ! -e '{DIR}/a: film'; test ! -e {DIR}/link; rm -r {DIR}"
+    ));
 
     // The photo lacks only its owner.
     site.ok(&format!("install -D -o 1000 k3s {PHOTO}; {RUN} || true; rm -r {DIR}"));

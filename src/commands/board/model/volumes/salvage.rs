@@ -6,11 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_core::pending_file::parent;
+use walkdir::os::unix::MetadataExt as _;
+use walkdir::{DirEntry, WalkDir};
 
 use super::copies::SavedCopy;
 use super::restic::{self, Entry, Finished, ID_DIGITS, Restic};
@@ -103,12 +106,19 @@ impl Salvage<'_> {
         }
     }
 
-    /// Keeps an application from reading a file with gaps as if it were whole.
+    /// Keeps an application from reading a file with gaps as if it were whole, under any of its names.
     pub fn mark_damaged(&self, path: &Path) {
         let file = staged_path(self.staging, path);
-        let marked = file.with_added_extension(DAMAGED);
-        if is_file(&file) && !marked.exists() {
-            _ = fs::rename(&file, marked);
+        let Ok(damaged) = file.symlink_metadata() else { return };
+        let inode = damaged.ino();
+        let is_link = |entry: &DirEntry| entry.metadata().is_ok_and(|other| other.ino() == inode);
+        let searched = if damaged.nlink() > 1 { self.staging } else { &file };
+        let entries = WalkDir::new(searched).follow_root_links(false).into_iter().flatten();
+        for name in Vec::from_iter(entries.filter(is_link).map(DirEntry::into_path)) {
+            let marked = name.with_added_extension(DAMAGED);
+            if is_file(&name) && !marked.exists() {
+                _ = fs::rename(&name, marked);
+            }
         }
     }
 }
