@@ -157,6 +157,12 @@ fn system_slow_paths_come_from_all_pages_of_the_persistent_volumes() {
         &["Restored 2 volumes"],
     );
     site.ok(&format!("cmp k3s {}/file; cmp k3s {}/file", paths[1], paths[2]));
+
+    // The parent becomes a volume too, whose copy has the nested ones.
+    site.prints(
+        &format!("cp k3s {STORAGE}/shop/own; {RUN}; mv {STORAGE}/shop kept; {RESTORE}; diff -r kept {STORAGE}/shop"),
+        &["Restored 3 volumes"],
+    );
 }
 
 #[test]

@@ -122,8 +122,13 @@ impl Refills {
     /// Fills those of the `volumes` that are pending.
     pub fn fill(&mut self, volumes: &[&Name], command: &str, states: &mut FileStates) {
         let Some((restic, place)) = &self.source else { return };
-        let due = Vec::from_iter(self.pending.extract_if(.., |name, _| volumes.contains(&name)));
-        for (name, refill) in &due {
+        let mut due =
+            Vec::from_iter(self.pending.extract_if(.., |name, _| volumes.contains(&name)));
+        // A volume precedes those within it.
+        due.sort_by_key(|(_, refill)| refill.volume.name.len());
+        let filled = Vec::from_iter(due.iter().map(|(_, refill)| refill.volume.clone()));
+        for (name, refill) in &mut due {
+            refill.leave_to(&filled);
             let volume = &refill.volume;
             let state = match (Filler { restic, volumes: place })
                 .fill(refill)

@@ -57,6 +57,8 @@ pub struct Refill {
     pub copy: SavedCopy,
     /// The last other copy that is complete, which an error offers.
     fallback: Option<SavedCopy>,
+    /// The relative paths of the volumes within it, which get their files from their own copies.
+    nested: Vec<PathBuf>,
 }
 
 /// One copy on its way into a staging directory.
@@ -65,6 +67,8 @@ struct Attempt<'a> {
     copy: &'a SavedCopy,
     /// The path in the snapshot that is wanted.
     source: &'a Path,
+    /// The paths below it that are not.
+    unwanted: Vec<PathBuf>,
     staging: &'a Path,
     /// The bytes to leave free there.
     reserve: u64,
@@ -76,7 +80,16 @@ impl Refill {
         let earlier = fitting.iter().skip_while(|other| other.id != copy.id).skip(1);
         let mut others = earlier.chain(fitting).filter(|other| other.id != copy.id);
         let fallback = others.find(|other| other.is_complete()).map(|other| (*other).clone());
-        Refill { volume: volume.clone(), copy: copy.clone(), fallback }
+        Refill { volume: volume.clone(), copy: copy.clone(), fallback, nested: Vec::new() }
+    }
+
+    /// Leaves the directories of those `others` that are within its volume to their own, later fills.
+    pub fn leave_to(&mut self, others: &[Volume]) {
+        let within = others
+            .iter()
+            .filter_map(|other| Path::new(&other.name).strip_prefix(&self.volume.name).ok());
+        self.nested =
+            within.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect();
     }
 
     /// Adds the command for the last complete copy to an `error`, if there is such a copy.
@@ -114,6 +127,9 @@ impl Filler<'_> {
         let name = &refill.volume.name;
         self.volumes.check_is_mounted(name)?;
         Awaited::begin_volume(name)?;
+        if self.volumes.has_files(name) {
+            return Err(failure("it has got files meanwhile"));
+        }
         let shortfalls = self.restore(refill, Path::new(""), &self.volumes.path(name))?;
         Awaited::end_volume(name)?;
         Ok(shortfalls)
@@ -164,6 +180,7 @@ impl Filler<'_> {
             restic: self.restic,
             copy,
             source,
+            unwanted: refill.nested.iter().map(|path| copy.path.join(path)).collect(),
             staging: &root.join(std::process::id().to_string()),
             reserve: if is_shared { threshold + RESERVED_BYTES } else { 0 },
         };
@@ -240,13 +257,17 @@ impl Attempt<'_> {
         }
         let dumped = if self.restic.version < HAS_SPARSE { &copy.sparse_files[..] } else { &[] };
         let dumped = dumped.iter().map(|path| copy.path.join(path));
-        let dumped = Vec::from_iter(dumped.filter(|path| path.starts_with(self.source)));
+        let is_wanted = |path: &PathBuf| {
+            path.starts_with(self.source) && !self.unwanted.iter().any(|dir| path.starts_with(dir))
+        };
+        let dumped = Vec::from_iter(dumped.filter(is_wanted));
         let salvage = Salvage { restic: self.restic, copy, staging: self.staging };
         let mut damaged = BTreeSet::new();
         let mut finished = self.restore_without(volume, dumped.iter())?;
         // restic gives the whole snapshot up for one blob that a repair has dropped.
         if finished.code != Some(0) && !salvage.has_reached_end() {
             damaged = salvage.files_with_lost_blobs(self.source)?;
+            damaged.retain(is_wanted);
             if !damaged.is_empty() {
                 finished = self.restore_without(volume, dumped.iter().chain(&damaged))?;
             }
@@ -304,7 +325,8 @@ impl Attempt<'_> {
             .arg("--target")
             .arg(self.staging)
             .arg(format!("--include={}", restic::pattern(self.source)));
-        command.args(skipped.map(|path| format!("--include=!{}", restic::pattern(path))));
+        let exclusion = |path: &PathBuf| format!("--include=!{}", restic::pattern(path));
+        command.args(skipped.map(exclusion)).args(self.unwanted.iter().map(exclusion));
         command.args((self.restic.version >= HAS_SPARSE).then_some("--sparse"));
         println_detail!("Restoring {volume}.");
         let finished = with_progress(|progress| {

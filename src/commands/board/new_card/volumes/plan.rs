@@ -82,6 +82,11 @@ pub fn decide(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
         Some(name) => vec![named(facts, name)?],
         None => all(facts)?,
     };
+    let is_filled = |step: &&VolumeStep| step.action == VolumeAction::Fill;
+    let filled = Vec::from_iter(steps.iter().filter(is_filled).map(|step| step.volume.clone()));
+    for refill in steps.iter_mut().filter_map(|step| step.refill.as_mut()) {
+        refill.leave_to(&filled);
+    }
     // A large volume takes no space from a small one, and no volume's parent is created for another.
     steps.sort_by_key(|step| {
         (
