@@ -243,6 +243,20 @@ fn system_slow_repository_in_the_storage_directory_is_no_volume() {
     site.prints(&format!("bramble backup /mnt/usb; {RUN}"), &["Saved 1 volume."]);
 }
 
+#[test]
+fn system_slow_linked_volume_keeps_its_disk_open_and_its_surviving_files() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok(&format!(
+        "chmod 755 /mnt/ssd; mv {DIR} /mnt/ssd/data; ln -s /mnt/ssd/data {DIR}; {RUN}"
+    ));
+    site.ok(&format!("{RESTORE} shop/data photo"));
+    assert_eq!(site.ok("stat -c %a /mnt/ssd"), "755\n");
+    let output = site.run(&format!("echo newer >{PHOTO}; rm {DIR}; {RESTORE}"));
+    output.failure(1, "/mnt/ssd/data, which still has files");
+    site.ok(output.stderr.split('`').nth(1).unwrap());
+    site.ok(&format!("{RESTORE}; grep newer {PHOTO}"));
+}
+
 /// A cgroup that only this test uses.
 struct Cgroup(PathBuf);
 

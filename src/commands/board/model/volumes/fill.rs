@@ -28,10 +28,12 @@ use super::copies::{Quality, SavedCopy};
 use super::restic::{self, Entry, Finished, Restic};
 use super::salvage::{DAMAGED, Salvage, staged_path};
 use super::{
-    BESIDE, NO_FILES, RESTORE, STAGING, Volume, Volumes, eviction_threshold, shares_file_system,
+    BESIDE, NO_FILES, RESTORE, STAGING, Volume, Volumes, eviction_threshold, has_files,
+    shares_file_system,
 };
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
+use crate::board::model::k3s::storage;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -92,6 +94,25 @@ impl Refill {
             within.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect();
     }
 
+    /// The directory from which this board has saved the volume, if no link leads there any more.
+    fn other_origin(&self, volumes: &Volumes) -> Option<&Path> {
+        let Refill { volume, copy, .. } = self;
+        let is_own = copy.board == volumes.node && copy.volume.name == volume.name;
+        (is_own && storage::resolve(&copy.path) != volumes.path(&volume.name)).then_some(&copy.path)
+    }
+
+    /// The lines that a plan adds about the copy.
+    pub fn remarks(&self, volumes: &Volumes) -> Vec<String> {
+        let omission = |dir: &String| {
+            let what = if dir.is_empty() { "The whole volume" } else { dir };
+            format!("  {what} was left out of that copy.")
+        };
+        let origin = self
+            .other_origin(volumes)
+            .map(|dir| format!("  That copy was taken from {}.", dir.display()));
+        self.copy.left_out.iter().map(omission).chain(origin).collect()
+    }
+
     /// Adds the command for the last complete copy to an `error`, if there is such a copy.
     fn offer_fallback(&self, error: CommandError) -> CommandError {
         let Some(copy) = &self.fallback else { return error };
@@ -126,6 +147,7 @@ impl Filler<'_> {
     pub fn fill(&self, refill: &Refill) -> Result<Vec<CommandError>> {
         let name = &refill.volume.name;
         self.volumes.check_is_mounted(name)?;
+        self.check_has_not_survived(refill)?;
         Awaited::begin_volume(name)?;
         if self.volumes.has_files(name) {
             return Err(failure("it has got files meanwhile"));
@@ -133,6 +155,21 @@ impl Filler<'_> {
         let shortfalls = self.restore(refill, Path::new(""), &self.volumes.path(name))?;
         Awaited::end_volume(name)?;
         Ok(shortfalls)
+    }
+
+    /// Fails if the directory from which the copy was taken still has files, which may be newer.
+    fn check_has_not_survived(&self, refill: &Refill) -> Result<()> {
+        let Some(origin) = refill.other_origin(self.volumes) else { return Ok(()) };
+        if !has_files(origin) {
+            return Ok(());
+        }
+        let dir = self.volumes.dir.join(&refill.volume.name);
+        let link = shell_word(&dir);
+        Err(failure(format!("it was saved from {}, which still has files", origin.display())).remedy(format!(
+            "To use those, run `sudo mkdir -p -m 700 {} && sudo rm -df {link} && sudo ln -sT {} {link}`. To take the copy instead, move them away",
+            shell_word(parent(&dir)),
+            shell_word(origin)
+        )))
     }
 
     /// A free name for the copy beside its volume.
@@ -212,7 +249,8 @@ impl Filler<'_> {
 /// The directories above `volume` that need the mode 700, by which k3s's provisioner protects a
 /// volume with the mode 777. One that holds the store or its backups must stay open to the service.
 fn private_parents(volumes: &Volumes, volume: &Volume) -> Vec<PathBuf> {
-    let path = volumes.path(&volume.name);
+    // The provisioner has not created the target of a link.
+    let path = volumes.dir.join(&volume.name);
     let storage = Path::new(&volume.name).is_relative().then_some(&*volumes.dir);
     let own = Some(parent(&path)).filter(|dir| Some(*dir) != storage);
     let dirs = storage.into_iter().chain(if volume.is_provisioned { own } else { None });

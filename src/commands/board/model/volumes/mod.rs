@@ -237,13 +237,7 @@ impl Volumes {
 
     /// Whether the volume `name` is anything but a missing or an empty directory.
     pub fn has_files(&self, name: &str) -> bool {
-        let path = self.dir.join(name);
-        match fs::read_dir(&path) {
-            Ok(mut entries) => entries.any(|entry| {
-                !entry.is_ok_and(|entry| NO_FILES.iter().any(|name| entry.file_name() == *name))
-            }),
-            Err(error) => error.kind() != io::ErrorKind::NotFound || path.is_symlink(),
-        }
+        has_files(&self.dir.join(name))
     }
 
     /// Fails if the disk of the volume `name` is missing, which must not pass for an empty one. The
@@ -261,6 +255,16 @@ impl Volumes {
         let Some(place) = unmounted.or_else(dangling) else { return Ok(()) };
         Err(failure(format!("the volumes are below {}, which is missing", place.display()))
             .hint("mount its disk"))
+    }
+}
+
+/// Whether `path` is anything but a missing or an empty directory.
+fn has_files(path: &Path) -> bool {
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.any(|entry| {
+            !entry.is_ok_and(|entry| NO_FILES.iter().any(|name| entry.file_name() == *name))
+        }),
+        Err(error) => error.kind() != io::ErrorKind::NotFound || path.is_symlink(),
     }
 }
 

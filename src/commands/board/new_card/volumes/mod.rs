@@ -134,10 +134,7 @@ impl VolumeRestore {
         let mut plan = Plan::new(format!("Volumes of {}, in {}:", place.node, place.dir.display()));
         for step in &self.steps {
             plan.say(self.describe_step(step));
-            for dir in step.refill.iter().flat_map(|refill| &refill.copy.left_out) {
-                let what = if dir.is_empty() { "The whole volume" } else { dir };
-                plan.say(format!("  {what} was left out of that copy."));
-            }
+            plan.lines.extend(step.refill.iter().flat_map(|refill| refill.remarks(place)));
             let selectable =
                 |copy: &SavedCopy| format!("  --at can also select {}.", copy.describe());
             let other = |copy: &SavedCopy| {
