@@ -10,8 +10,8 @@ use serde_json::json;
 use super::site::Site;
 use super::start::wipe_card;
 use super::volumes::{
-    PHOTO, RESTIC, RESTORE, RUN, STATUS, STORAGE, boot, claim, damage_file, persistent_volume,
-    wrap_restic,
+    PASSWORD, PHOTO, RESTIC, RESTORE, RUN, STATUS, STORAGE, boot, claim, damage_file,
+    persistent_volume, wrap_restic,
 };
 use crate::support::kubernetes::{encryption_of_all, stored_value};
 use crate::support::skipped;
@@ -176,7 +176,14 @@ fn system_slow_another_board_restores_a_named_copy_and_overwrites_nothing() {
     ));
     site.refuses(RESTORE, 1, "add --member");
     site.refuses(&format!("{RESTORE} shop/typo --member {node}"), 1, "has no copy");
-    site.ok(&format!("{RESTORE} shop/data --at 1 --member {node}"));
+
+    // This board has another password, and a printed line must reach the same copies.
+    let other = "env RESTIC_REPOSITORY=/mnt/usb/volumes RESTIC_PASSWORD_FILE=/root/other";
+    site.ok(&format!("cp {PASSWORD} /root/other; echo own >{PASSWORD}"));
+    wrap_restic(&site, r#"case "$*" in *" restore "*) exit 1 ;; esac; exec $real "$@""#);
+    let output = site.run(&format!("{other} {RESTORE} shop/data --at 1 --member {node}"));
+    let line = output.stderr.split_once("and run: ").expect(&output.stderr).1;
+    site.ok(&format!("rm /run/bin/restic; {line}"));
     assert_eq!(site.ok(&format!("cat {PHOTO}")), "first\n");
 }
 

@@ -16,7 +16,6 @@ use crate::board::model::service::Service;
 use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
-use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::{PASSWORD, VolumeSet, Volumes, selection};
 use crate::terminal::progress::with_elapsed;
@@ -66,7 +65,7 @@ impl Refills {
         for (name, volume) in here {
             let own = copies.as_ref().map(|copies| {
                 let fitting = selection::fitting(copies, &volume, &place);
-                selection::newest(&fitting).map(|copy| Refill::new(&volume, copy, &fitting))
+                selection::newest(&fitting).map(|copy| Refill::new(&volume, copy, &fitting, None))
             });
             let exists = place.dir.join(&volume.name).is_dir();
             let state = match own {
@@ -94,10 +93,8 @@ impl Refills {
         empty: &VolumeSet,
     ) -> Result<Vec<SavedCopy>> {
         empty.keys().try_for_each(|name| place.check_is_mounted(name))?;
-        if empty.is_empty() || !Path::new(PASSWORD).exists() {
-            return Ok(Vec::new());
-        }
-        let restic = Restic::new(Repository::of(service)?)?;
+        let restic = if empty.is_empty() { None } else { Restic::for_restore(service)? };
+        let Some(restic) = restic else { return Ok(Vec::new()) };
         let catalog = with_elapsed("Reading the volumes' repository", || {
             Catalog::read(&restic, place, empty)
         })?;

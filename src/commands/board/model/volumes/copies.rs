@@ -44,6 +44,7 @@ use jiff::civil::Date;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
+use super::repository::with_password_remedy;
 use super::restic::{self, Restic};
 use super::{Volume, VolumeSet, Volumes, parents};
 use crate::terminal::Result;
@@ -152,7 +153,8 @@ impl Catalog {
         let mut command = restic.command(&["snapshots", "--json", "--no-lock"]);
         let listing = restic::execute(&mut command, &|_| false)?;
         let has_warned = !listing.messages.is_empty();
-        let snapshots: Option<Vec<Snapshot>> = restic::parse(&listing.into_output("snapshots")?)?;
+        let snapshots: Option<Vec<Snapshot>> =
+            restic::parse(&listing.into_output("snapshots").map_err(with_password_remedy)?)?;
         let parents = parents(claimed);
         let list = |whole: &SavedCopy| {
             let dirs = Vec::from_iter(parents.iter().map(|parent| whole.path.join(parent)));

@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
 use bramble_core::error::Fault;
-use bramble_core::escape::{shell_argument, shell_word};
+use bramble_core::escape::shell_word;
 use bramble_core::go::format_bytes;
 use bramble_core::host::free_bytes;
 use bramble_core::pending_file::{parent, sync_dir};
@@ -25,11 +25,11 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::awaited::Awaited;
 use super::copies::{Quality, SavedCopy};
+use super::repository::restore_command;
 use super::restic::{self, Entry, Finished, Restic};
 use super::salvage::{DAMAGED, Salvage, staged_path};
 use super::{
-    BESIDE, NO_FILES, RESTORE, STAGING, Volume, Volumes, eviction_threshold, has_files,
-    shares_file_system,
+    BESIDE, NO_FILES, STAGING, Volume, Volumes, eviction_threshold, has_files, shares_file_system,
 };
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
@@ -59,6 +59,8 @@ pub struct Refill {
     pub copy: SavedCopy,
     /// The last other copy that is complete, which an error offers.
     fallback: Option<SavedCopy>,
+    /// The other board whose copies the owner has asked for.
+    member: Option<String>,
     /// The relative paths of the volumes within it, which get their files from their own copies.
     nested: Vec<PathBuf>,
 }
@@ -78,11 +80,16 @@ struct Attempt<'a> {
 
 impl Refill {
     /// `fitting` are the copies of `volume`.
-    pub fn new(volume: &Volume, copy: &SavedCopy, fitting: &[&SavedCopy]) -> Refill {
+    pub fn new(
+        volume: &Volume,
+        copy: &SavedCopy,
+        fitting: &[&SavedCopy],
+        member: Option<String>,
+    ) -> Refill {
         let earlier = fitting.iter().skip_while(|other| other.id != copy.id).skip(1);
         let mut others = earlier.chain(fitting).filter(|other| other.id != copy.id);
         let fallback = others.find(|other| other.is_complete()).map(|other| (*other).clone());
-        Refill { volume: volume.clone(), copy: copy.clone(), fallback, nested: Vec::new() }
+        Refill { volume: volume.clone(), copy: copy.clone(), fallback, member, nested: Vec::new() }
     }
 
     /// Leaves the directories of those `others` that are within its volume to their own, later fills.
@@ -117,9 +124,9 @@ impl Refill {
     fn offer_fallback(&self, error: CommandError) -> CommandError {
         let Some(copy) = &self.fallback else { return error };
         error.remedy(format!(
-            "For {}, which is complete, run `{RESTORE} {} --at {}`",
+            "For {}, which is complete, run `{} --at {}`",
             copy.describe(),
-            shell_argument(&self.volume.to_string()),
+            restore_command(&[&self.volume.to_string()], self.member.as_deref()),
             copy.selector()
         ))
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{Destination, check_responds, is_missing};
 use bramble_core::config::BucketSettings;
+use bramble_core::escape::shell_argument;
 use bramble_core::host::{Mount, Owner};
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
@@ -17,13 +18,15 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{self, VARIABLE};
-use super::{PASSWORD, SETTINGS};
+use super::{PASSWORD, RESTORE, SETTINGS};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{VOLUMES_REPOSITORY, VOLUMES_STATE};
 use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
+/// restic's variable for the file with its password.
+pub const PASSWORD_FILE: &str = "RESTIC_PASSWORD_FILE";
 /// The name of the default repository's directory.
 pub const DIR_NAME: &str = "volumes";
 /// The directories in a repository.
@@ -77,7 +80,7 @@ impl Repository {
         let mut variables =
             settings::parse(&text, password.as_deref().map(str::trim)).map_err(failure)?;
         // The caller reads an earlier repository, which may need other keys.
-        if let Some(location) = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty()) {
+        if let Some(location) = callers_location() {
             variables.retain(|name, _| std::env::var_os(name).is_none());
             variables.insert(VARIABLE.into(), location);
         }
@@ -245,6 +248,47 @@ pub fn as_user(owner: Owner, capabilities: &str) -> [String; 6] {
 /// The name that restic gives a file with these contents: their SHA-256 hash, in hexadecimal.
 pub fn content_id(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest(&SHA256, bytes).as_ref())
+}
+
+/// The repository that the caller's environment names.
+fn callers_location() -> Option<String> {
+    std::env::var(VARIABLE).ok().filter(|text| !text.is_empty())
+}
+
+/// The file with the password of that repository, if the environment names one too.
+pub fn callers_password() -> Option<String> {
+    callers_location().and(std::env::var(PASSWORD_FILE).ok()).filter(|path| !path.is_empty())
+}
+
+/// Adds to the `error` of opening the caller's repository how to give its password.
+pub fn with_password_remedy(error: CommandError) -> CommandError {
+    if callers_location().is_none() {
+        return error;
+    }
+    error
+        .remedy(format!("If it has another password, also set {PASSWORD_FILE} to a file with that"))
+}
+
+/// The command that restores from the repository that this one reads, with further `arguments`.
+/// `member` is the other board whose copies it takes.
+pub fn restore_command(arguments: &[&str], member: Option<&str>) -> String {
+    // A URL may have a password.
+    let is_secret = |location: &str| {
+        location.split_once("://").is_some_and(|(_, rest)| {
+            rest.split_once('@').is_some_and(|(user, _)| user.contains(':'))
+        })
+    };
+    let location = callers_location()
+        .map(|location| if is_secret(&location) { "URL".into() } else { location });
+    let mut words = vec!["sudo".to_owned()];
+    words.extend(location.is_some().then(|| "env".to_owned()));
+    for (name, value) in [(VARIABLE, location), (PASSWORD_FILE, callers_password())] {
+        words.extend(value.map(|value| shell_argument(&format!("{name}={value}"))));
+    }
+    words.push(RESTORE.trim_prefix("sudo ").to_owned());
+    words.extend(arguments.iter().map(|word| shell_argument(word)));
+    words.extend(member.map(|node| format!("--member {}", shell_argument(node))));
+    words.join(" ")
 }
 
 /// The destination of the service's backups, if the owner has chosen one.

@@ -15,9 +15,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::PASSWORD;
-use super::repository::{READ_CAPABILITIES, RESTORE_CAPABILITIES, Repository, as_user};
+use super::repository::{
+    READ_CAPABILITIES, RESTORE_CAPABILITIES, Repository, as_user, callers_password,
+};
 use super::settings::{PASSWORD_VARIABLES, REPOSITORY_FILE};
 use crate::board::machine::program;
+use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The command that installs restic.
@@ -104,6 +107,17 @@ impl Restic {
     /// Fails if the program is missing or too old.
     pub fn new(repository: Repository) -> Result<Restic> {
         Ok(Restic { repository, password: PASSWORD.into(), version: version()? })
+    }
+
+    /// The program for a restore, which may read another board's repository with that one's
+    /// password. `None` if no password is known.
+    pub fn for_restore(service: &Service) -> Result<Option<Restic>> {
+        let password = match callers_password() {
+            Some(path) => path.into(),
+            None if Path::new(PASSWORD).exists() => PASSWORD.into(),
+            None => return Ok(None),
+        };
+        Ok(Some(Restic { password, ..Restic::new(Repository::of(service)?)? }))
     }
 
     /// One of restic's commands, with its first `arguments`.

@@ -9,7 +9,6 @@ mod plan;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use bramble_core::escape::shell_argument;
 use bramble_core::plural::counted;
 
 use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files};
@@ -19,10 +18,10 @@ use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::Claim;
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
-use crate::board::model::volumes::repository::Repository;
+use crate::board::model::volumes::repository::{Repository, restore_command};
 use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::{Saved, carried_digest};
-use crate::board::model::volumes::{PASSWORD, RESTORE, VolumeSet, Volumes, claims, selection};
+use crate::board::model::volumes::{PASSWORD, VolumeSet, Volumes, claims, selection};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Plan, Result, failure};
@@ -53,8 +52,7 @@ impl VolumeRestore {
         let k3s = Installation::read()?;
         let own = Volumes::of(&k3s, service)?;
         own.check_is_mounted("")?;
-        let has_password = Path::new(PASSWORD).exists();
-        let restic = has_password.then(|| Restic::new(Repository::of(service)?)).transpose()?;
+        let restic = Restic::for_restore(service)?;
         // After `k3s leave`, the store stays off.
         let is_running = service.found.is_running();
         let mut claims = if is_running { read_claims(service)? } else { Vec::new() };
@@ -109,7 +107,7 @@ impl VolumeRestore {
         let steps = plan::decide(&facts)?;
         let has_copy = steps.iter().any(|step| step.refill.is_some() || !step.further.is_empty());
         let has_lost = steps.iter().any(|step| step.action == VolumeAction::Lost);
-        let is_unused = has_password && boards.iter().all(|board| *board == facts.place.node);
+        let is_unused = restic.is_some() && boards.iter().all(|board| *board == facts.place.node);
         let record = K3sRecord::find(&carried_files(service));
         // An agent's backup does not tell the name under which its last card has saved the volumes.
         let is_new_card = facts.awaited.is_some() && record.is_some();
@@ -308,13 +306,15 @@ impl VolumeRestore {
 
     /// This command, for the volume `name` or for all.
     fn command(&self, name: Option<&str>) -> String {
-        let mut words = vec![RESTORE.to_owned()];
-        words.extend(name.into_iter().chain(self.facts.query.path.as_deref()).map(shell_argument));
-        words.extend(
-            self.facts.query.member.iter().map(|node| format!("--member {}", shell_argument(node))),
-        );
-        words.extend(self.facts.query.at.map(|at| format!("--at {at}")));
-        words.join(" ")
+        let query = &self.facts.query;
+        let arguments = Vec::from_iter(name.into_iter().chain(query.path.as_deref()));
+        let at = query.at.map(|at| format!(" --at {at}"));
+        restore_command(&arguments, query.member.as_deref()) + &at.unwrap_or_default()
+    }
+
+    /// This command for the same repository and board, with other `arguments`.
+    fn command_with(&self, arguments: &[&str]) -> String {
+        restore_command(arguments, self.facts.query.member.as_deref())
     }
 
     /// Tells the status of a new card what the repository has.
@@ -343,8 +343,9 @@ impl VolumeRestore {
         let cause =
             format!("k3s has run before the files were back, so those in {names} may be new ones");
         Some(failure(cause).remedy(format!(
-            "To get the saved ones, stop the application, move its volume's directory away, and run `{RESTORE}`. To keep the \
+            "To get the saved ones, stop the application, move its volume's directory away, and run `{}`. To keep the \
              present ones, run `sudo rm {}`",
+            self.command_with(&[]),
             Awaited::path().display()
         )))
     }
@@ -358,7 +359,10 @@ impl VolumeRestore {
         let (lack, choice) = if self.with(VolumeAction::Lost).any(has_more) {
             (
                 "no copy fits",
-                format!("To take another copy of a claim, run `{RESTORE} CLAIM --at NUMBER`. "),
+                format!(
+                    "To take another copy of a claim, run `{}`. ",
+                    self.command_with(&["CLAIM", "--at", "NUMBER"])
+                ),
             )
         } else {
             ("there is no copy of", String::new())
@@ -377,7 +381,8 @@ impl VolumeRestore {
         }
         let names = self.list(VolumeAction::Keep)?;
         let remedy = format!(
-            "To list a claim's copies, run `{RESTORE} CLAIM --dry-run`. Without that flag, it puts one beside the volume"
+            "To list a claim's copies, run `{}`. Without that flag, it puts one beside the volume",
+            self.command_with(&["CLAIM", "--dry-run"])
         );
         Some(failure(format!("nothing is restored to {names}, because a restore needs a copy, and overwrites no file")).remedy(remedy))
     }

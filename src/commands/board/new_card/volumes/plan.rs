@@ -169,7 +169,7 @@ fn step(facts: &VolumeFacts, volume: &Volume) -> Result<VolumeStep> {
         Some(at) if facts.query.name.is_some() => selection::named(&further, &others, at)?,
         Some(at) => selection::named(&further, &[], at)?,
     };
-    let refill = copy.map(|copy| Refill::new(volume, copy, &further));
+    let refill = copy.map(|copy| Refill::new(volume, copy, &further, facts.query.member.clone()));
     let name = &volume.name;
     let is_awaited = facts.awaited.as_ref().is_some_and(|record| !record.has_own_files(name));
     let action = match (facts.with_files.contains(name), copy) {
