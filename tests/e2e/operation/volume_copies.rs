@@ -11,7 +11,7 @@ use super::site::Site;
 use super::start::wipe_card;
 use super::volumes::{
     PASSWORD, PHOTO, RESTIC, RESTORE, RUN, STATUS, STORAGE, boot, claim, damage_file,
-    persistent_volume, wrap_restic,
+    persistent_volume, warns_of_volumes, wrap_restic,
 };
 use crate::support::kubernetes::{encryption_of_all, stored_value};
 use crate::support::skipped;
@@ -262,6 +262,22 @@ fn system_slow_linked_volume_keeps_its_disk_open_and_its_surviving_files() {
     output.failure(1, "/mnt/ssd/data, which still has files");
     site.ok(output.stderr.split('`').nth(1).unwrap());
     site.ok(&format!("{RESTORE}; grep newer {PHOTO}"));
+}
+
+#[test]
+fn system_slow_old_card_displaces_no_newer_copy() {
+    const STATE: &str = "/var/lib/bramble-volumes";
+    let Some(site) = boot_claimed() else { return };
+    site.ok(&format!(
+        "{RUN}; cp -a {STATE} image; echo newer >{PHOTO}; {RUN}; bramble snapshot save new.db"
+    ));
+    let old_card = format!("cp k3s {PHOTO}; cp -a image/. {STATE}");
+    site.run(&format!("{old_card}; bramble restore new.db --yes"))
+        .failure(1, "shop/data may be new or outdated");
+    site.ok(&format!("{old_card}; rm /var/lib/bramble-remaining-1.volumes; {RUN}"));
+    assert!(warns_of_volumes(&site));
+    site.ok(&format!("rm -r {DIR}; {RESTORE}; grep newer {PHOTO}; {RUN}"));
+    assert!(!warns_of_volumes(&site));
 }
 
 /// A cgroup that only this test uses.

@@ -17,6 +17,7 @@ use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::restic::Restic;
+use crate::board::model::volumes::saved::Overtaken;
 use crate::board::model::volumes::{PASSWORD, VolumeSet, Volumes, selection};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result};
@@ -25,6 +26,7 @@ use crate::terminal::{CommandError, Result};
 #[derive(Default)]
 pub struct Refills {
     source: Option<(Restic, Volumes)>,
+    overtaken: Option<Overtaken>,
     pending: BTreeMap<Name, Refill>,
 }
 
@@ -98,6 +100,7 @@ impl Refills {
         let catalog = with_elapsed("Reading the volumes' repository", || {
             Catalog::read(&restic, place, empty)
         })?;
+        self.overtaken = Overtaken::find(&catalog.copies, place, &restic.repository);
         self.source = Some((restic, place.clone()));
         Ok(catalog.copies)
     }
@@ -127,10 +130,10 @@ impl Refills {
         for (name, refill) in &mut due {
             refill.leave_to(&filled);
             let volume = &refill.volume;
-            let state = match (Filler { restic, volumes: place })
-                .fill(refill)
-                .map(CommandError::all)
-            {
+            let recorded =
+                self.overtaken.take().map_or(Ok(()), |overtaken| overtaken.record(place));
+            let result = recorded.and_then(|()| Filler { restic, volumes: place }.fill(refill));
+            let state = match result.map(CommandError::all) {
                 Ok(Ok(())) => Files::Ready,
                 Ok(Err(shortfall)) => Files::Withheld(format!(
                     "{shortfall}. To go on with the files as they are then, run `{command}`"

@@ -154,7 +154,8 @@ fn system_slow_snapshots_of_all_volumes_expire_once_each_has_its_own() {
     site.ok(&format!("bramble restore /mnt/usb --yes; ./k3s install; {RUN}"));
     // An incomplete snapshot stays too, because it may have the newest files.
     assert_eq!(count(), "3\n");
-    // These stand for the copies of the next month.
+    // These stand for the copies of the next month. The card's record would prove it older than those.
+    site.ok("rm /var/lib/bramble-volumes/saved-2.json");
     site.ok(&format!(
         "for night in 7 14 21 26 27 28 29; do for dir in $(dirname {PHOTO} {NOTES}); do {RESTIC} backup $dir --host bramble@pi1 \
          --tag bramble-volumes,bramble-copy-2=$night,bramble-night=$night,bramble-name=$(basename $dir); done; done; {RUN}"

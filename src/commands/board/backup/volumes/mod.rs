@@ -49,7 +49,7 @@ use crate::board::model::volumes::copies::{
 };
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::restic::{self, ID_DIGITS, Restic};
-use crate::board::model::volumes::saved::{self, Saved};
+use crate::board::model::volumes::saved::{self, Overtaken, Saved};
 use crate::board::model::volumes::{
     Volume, VolumeSet, Volumes, claims, disk_bytes, eviction_threshold, retention, selection,
 };
@@ -110,6 +110,9 @@ pub fn back_up_volumes() -> Result<()> {
         Catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
     })?;
     restic.repository.remember()?;
+    if let Some(overtaken) = Overtaken::find(&catalog.copies, &volumes, &restic.repository) {
+        overtaken.record(&volumes)?;
+    }
     let carried = password::carry(&service, &volumes);
     let keys = if restic.repository.dir().is_some() { Vec::new() } else { restic.ids("keys")? };
     let job = Job {

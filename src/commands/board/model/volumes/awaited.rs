@@ -1,5 +1,5 @@
-//! The record that volumes await their files: on a new card, or after a restore has begun. It exists
-//! until a restore has seen each volume filled, or the owner has removed it. Meanwhile, what the job
+//! The record that volumes await their files: on a new or an outdated card, or after a restore has begun.
+//! It exists until a restore has seen each volume filled, or the owner has removed it. Meanwhile, what the job
 //! saves of such a volume displaces no copy, and none of its copies expires.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ pub struct Awaited {
     /// Whether the last card has died before its volumes were restored. A disk may then have
     /// survived with the files that an application has written into an empty volume.
     pub is_inherited: bool,
-    /// The volumes whose restores have begun and not finished.
+    /// The volumes whose restores have begun and not finished, or whose files are older than their copies.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub begun: BTreeSet<String>,
     /// Whether this is no new card, so that only those are awaited.

@@ -14,6 +14,7 @@ use bramble_core::host::{Disk as _, OsDisk};
 use bramble_core::server::UnsavedReason;
 use serde::{Deserialize, Serialize};
 
+use super::awaited::Awaited;
 use super::copies::{Quality, SavedCopy};
 use super::repository::{Repository, chosen_destination, content_id};
 use super::{PASSWORD, SETTINGS, Volume, VolumeSet, Volumes, selection};
@@ -40,6 +41,17 @@ pub struct Saved {
     pub is_damaged: bool,
     /// The [`carried_digest`] with which a backup has succeeded, or else empty. Format 1 has none.
     pub carried: Option<String>,
+    /// The highest sequence number of this board's copies that this card has seen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<i64>,
+}
+
+/// The copies that this board has taken after the last one that its card knows. The card is then an
+/// old one, or has an old image, so its volumes await their files.
+pub struct Overtaken {
+    /// The volumes that have such a copy, and files here.
+    pub names: BTreeSet<String>,
+    sequence: i64,
 }
 
 /// The fields that format 1 has instead of the copies.
@@ -68,10 +80,12 @@ impl Saved {
             let other = Placement::of(&folder::existing_part(other));
             own.as_ref().zip(other).is_some_and(|(own, other)| own.shares_device(&other))
         };
+        let sequence = last_sequence(copies, volumes);
         let newest = |volume| selection::newest(&selection::fitting(copies, volume, volumes));
         let mut copies = Vec::from_iter(known.values().filter_map(newest).cloned());
         copies.sort_by_key(|copy| -copy.run.sequence);
-        let saved = Saved {
+        let mut saved = Saved {
+            sequence,
             copies,
             shares_disk: known.keys().any(|name| shares(&volumes.dir.join(name))),
             is_on_card: shares(Path::new("/")),
@@ -80,6 +94,9 @@ impl Saved {
             carried: Some(carried.unwrap_or_default()),
         };
         let _lock = folder::lock_records();
+        // The job may have ended since a restore has listed the copies.
+        let earlier = Saved::read(volumes).filter(|earlier| earlier.repository == saved.repository);
+        saved.sequence = sequence.max(earlier.and_then(|earlier| earlier.sequence));
         saved.write()
     }
 
@@ -137,6 +154,42 @@ impl Saved {
         carried_digest(service)
             .is_some_and(|now| self.carried.as_ref().is_none_or(|then| *then == now))
     }
+}
+
+impl Overtaken {
+    /// `None` if the record is current, or cannot tell. `copies` are those of the `repository`.
+    pub fn find(
+        copies: &[SavedCopy],
+        volumes: &Volumes,
+        repository: &Repository,
+    ) -> Option<Overtaken> {
+        if Path::new(VOLUMES_RUNNING).exists() {
+            return None;
+        }
+        let known = Saved::read(volumes)
+            .filter(|saved| saved.repository == repository.identity())?
+            .sequence?;
+        let sequence = last_sequence(copies, volumes).filter(|last| *last > known)?;
+        let is_later = |copy: &&SavedCopy| {
+            copy.board == volumes.node
+                && copy.run.sequence > known
+                && copy.quality != Quality::Awaited
+        };
+        let names = copies.iter().filter(is_later).map(|copy| copy.volume.name.clone());
+        Some(Overtaken { names: names.filter(|name| volumes.has_files(name)).collect(), sequence })
+    }
+
+    /// Makes the volumes await their files, once for these copies.
+    pub fn record(&self, volumes: &Volumes) -> Result<()> {
+        for name in &self.names {
+            Awaited::begin_volume(name)?;
+        }
+        Saved::update(volumes, |saved| saved.sequence = Some(self.sequence))
+    }
+}
+
+fn last_sequence(copies: &[SavedCopy], volumes: &Volumes) -> Option<i64> {
+    copies.iter().filter(|copy| copy.board == volumes.node).map(|copy| copy.run.sequence).max()
 }
 
 /// A digest of the backups' destination, the password and `restic.env`. `None` if the next backup

@@ -20,7 +20,7 @@ use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::{Repository, restore_command};
 use crate::board::model::volumes::restic::Restic;
-use crate::board::model::volumes::saved::{Saved, carried_digest};
+use crate::board::model::volumes::saved::{Overtaken, Saved, carried_digest};
 use crate::board::model::volumes::{PASSWORD, VolumeSet, Volumes, claims, selection};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
@@ -38,6 +38,7 @@ pub struct VolumeRestore {
     part: PathBuf,
     steps: Vec<VolumeStep>,
     has_k3s: bool,
+    overtaken: Option<Overtaken>,
     /// The consequences of a missing disk or link, or of a damaged snapshot, as clauses.
     risks: Vec<String>,
     /// The reason why a volume without a copy may be missing from the `steps`.
@@ -94,7 +95,11 @@ impl VolumeRestore {
             // Their disk may have been mounted after the store's restore.
             awaited.survivors.extend(with_files.iter().cloned());
         }
+        let own_repository = if query.member.is_none() { restic.as_ref() } else { None };
+        let overtaken = own_repository
+            .and_then(|restic| Overtaken::find(&copies, &volumes, &restic.repository));
         let facts = VolumeFacts {
+            outdated: overtaken.iter().flat_map(|all| all.names.clone()).collect(),
             query,
             place: volumes,
             own,
@@ -119,7 +124,7 @@ impl VolumeRestore {
         risks.extend(has_unreadable.then(|| {
             "a snapshot is damaged, so a volume may get an earlier copy than its last".to_owned()
         }));
-        Ok(VolumeRestore { restic, facts, part, steps, has_k3s, risks, unreadable })
+        Ok(VolumeRestore { restic, facts, part, steps, has_k3s, overtaken, risks, unreadable })
     }
 
     pub fn has_repository(&self) -> bool {
@@ -219,6 +224,9 @@ impl VolumeRestore {
     /// Fills the volumes. Each that is left without some of its files makes the command fail.
     pub fn run(self, agreement: Agreement<'_>) -> Result<()> {
         let query = &self.facts.query;
+        if let Some(overtaken) = &self.overtaken {
+            overtaken.record(&self.facts.place)?;
+        }
         let mut filled = 0;
         let mut is_done = self.with(VolumeAction::KeepInDoubt).next().is_none();
         if let Some(planned) = &self.facts.awaited {
@@ -340,8 +348,9 @@ impl VolumeRestore {
 
     fn in_doubt(&self) -> Option<CommandError> {
         let names = self.list(VolumeAction::KeepInDoubt)?;
-        let cause =
-            format!("k3s has run before the files were back, so those in {names} may be new ones");
+        let cause = format!(
+            "k3s has run before the files were back, so those in {names} may be new or outdated ones"
+        );
         Some(failure(cause).remedy(format!(
             "To get the saved ones, stop the application, move its volume's directory away, and run `{}`. To keep the \
              present ones, run `sudo rm {}`",
@@ -395,22 +404,30 @@ fn read_claims(service: &Service) -> Result<Vec<Claim>> {
 }
 
 /// Fills the volumes after the store's restore. On a card that is not new, that concerns only the
-/// claimed ones, and the repository is opened only if one of them is missing or empty.
+/// claimed ones. If all have files, only a local repository is opened, to see whether they are outdated.
 pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
     if !Path::new(PASSWORD).exists() {
         return Ok(());
     }
     let service = Service::inspect()?;
-    if !is_new_card {
+    let query = VolumeQuery { is_refill: !is_new_card, ..VolumeQuery::default() };
+    let have_files = || -> Result<bool> {
         let volumes = Volumes::of(&Installation::read()?, &service)?;
         let claims = read_claims(&service)?;
         let have_files = volumes.claimed(&claims).keys().all(|name| volumes.has_files(name));
-        if have_files && claims::check_are_readable(&claims).is_ok() {
-            return Ok(());
+        Ok(have_files && claims::check_are_readable(&claims).is_ok())
+    };
+    let restore = if is_new_card || !have_files()? {
+        VolumeRestore::plan(&service, query)?
+    } else {
+        let is_local =
+            Repository::of(&service).is_ok_and(|own| own.dir().is_some() && !own.is_missing());
+        // The next run of the job makes the same comparison, and reports any error.
+        match is_local.then(|| VolumeRestore::plan(&service, query)) {
+            Some(Ok(restore)) if !restore.steps.is_empty() => restore,
+            _ => return Ok(()),
         }
-    }
-    let query = VolumeQuery { is_refill: !is_new_card, ..VolumeQuery::default() };
-    let restore = VolumeRestore::plan(&service, query)?;
+    };
     restore.describe().print();
     restore.run(agreement)
 }

@@ -48,6 +48,8 @@ pub struct VolumeFacts {
     pub with_files: BTreeSet<String>,
     pub existing: BTreeSet<String>,
     pub awaited: Option<Awaited>,
+    /// The names of those whose files are older than their copies.
+    pub outdated: BTreeSet<String>,
 }
 
 /// The planned action for one volume.
@@ -68,7 +70,7 @@ pub enum VolumeAction {
     Beside,
     /// The volume has its own files, or is an empty directory without a copy.
     Keep,
-    /// The volume has files, but an application may have written them into an empty volume.
+    /// The volume has files, but an application may have written them into an empty volume, or they are outdated.
     KeepInDoubt,
     /// The volume is claimed, but has neither a directory nor a copy.
     Lost,
@@ -131,7 +133,7 @@ fn named(facts: &VolumeFacts, name: &str) -> Result<VolumeStep> {
 fn all(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
     let mut wanted = facts.claimed.clone();
     if facts.query.is_refill {
-        wanted.retain(|name, _| !facts.with_files.contains(name));
+        wanted.retain(|name, _| !facts.with_files.contains(name) || facts.outdated.contains(name));
         return wanted.values().map(|volume| step(facts, volume)).collect();
     }
     // These may have moved here from the board that --member names.
@@ -173,7 +175,7 @@ fn step(facts: &VolumeFacts, volume: &Volume) -> Result<VolumeStep> {
     let name = &volume.name;
     let is_awaited = facts.awaited.as_ref().is_some_and(|record| !record.has_own_files(name));
     let action = match (facts.with_files.contains(name), copy) {
-        (true, Some(_)) if is_awaited => VolumeAction::KeepInDoubt,
+        (true, Some(_)) if is_awaited || facts.outdated.contains(name) => VolumeAction::KeepInDoubt,
         (true, _) => VolumeAction::Keep,
         (false, Some(_)) => VolumeAction::Fill,
         (false, None) if facts.existing.contains(name) => VolumeAction::Keep,
