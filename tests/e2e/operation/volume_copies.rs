@@ -383,6 +383,18 @@ fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
     );
     site.prints(UNDO, &["Nothing is left"]);
 
+    // Neither a damaged snapshot nor a copy that leaves the volume out passes for its files.
+    let junk = "/mnt/usb/volumes/snapshots/$(printf %064d 0)";
+    site.ok(&format!("touch {DIR}/.nobackup; {RUN}; {delete}; mkdir {DIR}; cp k3s {junk}"));
+    for cause in ["a snapshot is damaged", "shop/data --at 1"] {
+        let output = site.run(UNDO);
+        output.failure(1, "not everything is back");
+        assert!(output.text().contains(cause), "{}", output.text());
+        assert_eq!(existing(), [false; 3]);
+        site.ok(&format!("rm -f {junk}"));
+    }
+    site.ok(&format!("rm {DIR}/.nobackup; cp k3s {PHOTO}; {UNDO}; {RUN}"));
+
     // The provisioner has begun, so the policy Retain comes too late.
     let mut retained = persistent_volume("data", DIR, &site.ok("hostname").trim().to_lowercase());
     retained["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");

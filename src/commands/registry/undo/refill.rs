@@ -16,11 +16,12 @@ use crate::board::model::service::Service;
 use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
+use crate::board::model::volumes::repository::restore_command;
 use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::Overtaken;
-use crate::board::model::volumes::{PASSWORD, VolumeSet, Volumes, selection};
+use crate::board::model::volumes::{PASSWORD, Volume, VolumeSet, Volumes, selection};
 use crate::terminal::progress::with_elapsed;
-use crate::terminal::{CommandError, Result};
+use crate::terminal::{CommandError, Result, failure};
 
 /// The volumes that this board can fill, but has not yet.
 #[derive(Default)]
@@ -76,11 +77,11 @@ impl Refills {
                     self.pending.insert(name.clone(), refill);
                     Files::Ready
                 }
-                _ if exists => Files::Ready,
-                Ok(_) => Files::Lost,
+                Ok(None) if exists => Files::Ready,
+                Ok(None) => Files::Lost,
                 Err(error) => Files::Withheld(format!(
-                    "the copy of {volume} cannot be read: {error}. Correct that, and run `{command}`. To give its files up instead, first run `{}`",
-                    line_for_empty(&place, &volume)
+                    "the copy of {volume} cannot be read: {error}. Correct that, and run `{command}`. {}",
+                    advice_to_give_up(&place, &volume)
                 )),
             };
             states.insert(name.clone(), state);
@@ -100,18 +101,29 @@ impl Refills {
         let catalog = with_elapsed("Reading the volumes' repository", || {
             Catalog::read(&restic, place, empty)
         })?;
+        if catalog.has_unreadable {
+            let command = restore_command(&["CLAIM"], None);
+            return Err(failure("a snapshot is damaged, which may be the last copy")
+                .remedy(format!("To take the last readable one, run `{command}`")));
+        }
         self.overtaken = Overtaken::find(&catalog.copies, place, &restic.repository);
         self.source = Some((restic, place.clone()));
         Ok(catalog.copies)
     }
 
-    /// The plan's line about each of the `volumes` that is to be filled.
+    /// The plan's lines about each of the `volumes` that is to be filled.
     pub fn describe(&self, volumes: &[&Name]) -> Vec<String> {
-        let line = |Refill { volume, copy, .. }: &Refill| {
-            let copy = copy.describe();
-            format!("- Restore the files of {volume} from {copy}. Later changes are lost.")
-        };
-        volumes.iter().filter_map(|name| self.pending.get(name)).map(line).collect()
+        let Some((_, place)) = &self.source else { return Vec::new() };
+        let mut lines = Vec::new();
+        for refill in volumes.iter().filter_map(|name| self.pending.get(name)) {
+            let volume = &refill.volume;
+            let copy = refill.copy.describe();
+            lines.push(format!(
+                "- Restore the files of {volume} from {copy}. Later changes are lost."
+            ));
+            lines.extend(refill.remarks(place));
+        }
+        lines
     }
 
     /// Makes the plans wait for the volumes that are not filled yet.
@@ -133,20 +145,30 @@ impl Refills {
             let recorded =
                 self.overtaken.take().map_or(Ok(()), |overtaken| overtaken.record(place));
             let result = recorded.and_then(|()| Filler { restic, volumes: place }.fill(refill));
-            let state = match result.map(CommandError::all) {
+            let state = match result.map(|shortfalls| {
+                CommandError::all(shortfalls.into_iter().chain(refill.omission()).collect())
+            }) {
                 Ok(Ok(())) => Files::Ready,
                 Ok(Err(shortfall)) => Files::Withheld(format!(
                     "{shortfall}. To go on with the files as they are then, run `{command}`"
                 )),
                 Err(error) => Files::Withheld(format!(
-                    "{volume} cannot be restored: {error}. Then run `{command}`. To give its files up instead, first run `{} && sudo touch {}`",
-                    line_for_empty(place, volume),
-                    shell_word(&place.dir.join(&volume.name).join(".keep"))
+                    "{volume} cannot be restored: {error}. Then run `{command}`. {}",
+                    advice_to_give_up(place, volume)
                 )),
             };
             states.insert(name.clone(), state);
         }
     }
+}
+
+/// A volume that has any file counts as filled.
+fn advice_to_give_up(place: &Volumes, volume: &Volume) -> String {
+    format!(
+        "To give its files up instead, first run `{} && sudo touch {}`",
+        line_for_empty(place, volume),
+        shell_word(&place.dir.join(&volume.name).join(".keep"))
+    )
 }
 
 /// The state of a volume that is not among this board's `volumes`.

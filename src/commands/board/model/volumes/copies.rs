@@ -306,6 +306,11 @@ impl SavedCopy {
         self.quality <= Quality::Unchecked
     }
 
+    /// Whether the whole volume was left out.
+    pub(crate) fn is_left_out(&self) -> bool {
+        self.left_out == [""]
+    }
+
     pub(crate) fn system_time(&self) -> SystemTime {
         UNIX_EPOCH + self.time
     }

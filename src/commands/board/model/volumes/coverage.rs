@@ -88,7 +88,7 @@ impl CoverageFacts {
             _ if is_awaited => Some(UnsavedReason::NotRestored),
             None => Some(UnsavedReason::NotYet),
             Some(copy) if has_lost_claim(copy) => Some(UnsavedReason::NotYet),
-            Some(copy) if copy.left_out == [""] => Some(UnsavedReason::LeftOut),
+            Some(copy) if copy.is_left_out() => Some(UnsavedReason::LeftOut),
             Some(copy) if copy.quality == Quality::Incomplete => Some(UnsavedReason::Incomplete),
             Some(_) if !self.is_carried => Some(UnsavedReason::NotCarried),
             Some(copy) => {

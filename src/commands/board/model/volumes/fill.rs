@@ -88,7 +88,9 @@ impl Refill {
     ) -> Refill {
         let earlier = fitting.iter().skip_while(|other| other.id != copy.id).skip(1);
         let mut others = earlier.chain(fitting).filter(|other| other.id != copy.id);
-        let fallback = others.find(|other| other.is_complete()).map(|other| (*other).clone());
+        let fallback = others
+            .find(|other| other.is_complete() && !other.is_left_out())
+            .map(|other| (*other).clone());
         Refill { volume: volume.clone(), copy: copy.clone(), fallback, member, nested: Vec::new() }
     }
 
@@ -118,6 +120,13 @@ impl Refill {
             .other_origin(volumes)
             .map(|dir| format!("  That copy was taken from {}.", dir.display()));
         self.copy.left_out.iter().map(omission).chain(origin).collect()
+    }
+
+    /// The error if the owner has left the whole volume out of the copy.
+    pub fn omission(&self) -> Option<CommandError> {
+        let cause =
+            format!("{} was left out of its last copy, so its files are not back", self.volume);
+        self.copy.is_left_out().then(|| self.offer_fallback(failure(cause)))
     }
 
     /// Adds the command for the last complete copy to an `error`, if there is such a copy.
