@@ -403,6 +403,15 @@ fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
     let helper = "bramble put /registry/pods/kube-system/helper-pod-delete-data {}";
     site.run(&format!("bramble del {CLAIM}; {helper}; {UNDO}")).failure(1, "restore --volumes");
 
+    // Only the owner can tell that an agent has restored its volume.
+    let on_agent = persistent_volume("data", DIR, "agent1");
+    let output = site.run(&format!("bramble put {VOLUME} '{on_agent}'; {delete}; {UNDO}"));
+    output.failure(1, "not everything is back");
+    assert!(output.text().contains("--volumes pvc-1_shop_data` there"), "{}", output.text());
+    assert_eq!(existing(), [false; 3]);
+    site.ok("yes | script -qec 'bramble undo -n shop' /dev/null");
+    assert_eq!(existing(), [true; 3]);
+
     // The member's name is that of the volume's node, but this k3s has another.
     let elsewhere = persistent_volume("data", DIR, "board");
     let output = site.run(&format!("bramble put {VOLUME} '{elsewhere}'; {delete}; {UNDO}"));

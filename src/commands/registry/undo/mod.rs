@@ -175,6 +175,9 @@ impl UndoCommand<'_> {
         }
         self.ask_about_volumes(mistake)?;
         self.examine_files(mistake)?;
+        if self.consent.can_ask() && !self.consent.dry_run {
+            self.refills.ask_about_agents(&mut mistake.files)?;
+        }
         let Some(UndoProposal { description, objects, restart }) =
             self.propose(mistake, since, &plane)?
         else {

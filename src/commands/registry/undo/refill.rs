@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bramble_core::escape::shell_word;
+use bramble_core::escape::{shell_argument, shell_word};
 
 use super::super::lifecycle::is_reclaimed;
 use super::super::names::Name;
 use super::cluster::Cluster;
 use super::files::{FileStates, Files};
 use crate::board::machine::access;
-use crate::board::model::k3s::Installation;
 use crate::board::model::k3s::installation::host_name;
+use crate::board::model::k3s::Installation;
+use crate::board::model::k3s::files::DEFAULT_SERVER_DIR;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
@@ -19,9 +20,9 @@ use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::restore_command;
 use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::Overtaken;
-use crate::board::model::volumes::{PASSWORD, Volume, VolumeSet, Volumes, selection};
+use crate::board::model::volumes::{PASSWORD, RESTORE, Volume, VolumeSet, Volumes, selection};
 use crate::terminal::progress::with_elapsed;
-use crate::terminal::{CommandError, Result, failure};
+use crate::terminal::{CommandError, Result, failure, is_confirmed};
 
 /// The volumes that this board can fill, but has not yet.
 #[derive(Default)]
@@ -29,6 +30,8 @@ pub struct Refills {
     source: Option<(Restic, Volumes)>,
     overtaken: Option<Overtaken>,
     pending: BTreeMap<Name, Refill>,
+    /// The volumes of nodes that are no members, each with the steps that fill it.
+    on_agents: BTreeMap<Name, String>,
 }
 
 impl Refills {
@@ -54,10 +57,14 @@ impl Refills {
                 // This board cannot see the directory, and nothing says that it is empty.
                 None if !is_reclaimed(&object) => _ = states.insert(name.clone(), Files::Ready),
                 None => {
-                    _ = states.insert(
-                        name.clone(),
-                        elsewhere(&claim, board.as_ref().map(|board| &board.0), members, command),
-                    )
+                    let state = self.examine_elsewhere(
+                        name,
+                        &claim,
+                        board.as_ref().map(|board| &board.0),
+                        members,
+                        command,
+                    );
+                    states.insert(name.clone(), state);
                 }
             }
         }
@@ -86,6 +93,65 @@ impl Refills {
             };
             states.insert(name.clone(), state);
         }
+    }
+
+    /// The state of the volume `name`, which is not among this board's `volumes`.
+    fn examine_elsewhere(
+        &mut self,
+        name: &Name,
+        claim: &Claim,
+        volumes: Result<&Volumes, &CommandError>,
+        members: &[String],
+        command: &str,
+    ) -> Files {
+        let place = |node: &str| match volumes {
+            Ok(volumes) => volumes.clone().of_other_node(node),
+            // Without k3s's settings, the default storage directory applies.
+            Err(_) => {
+                let dir = Path::new(DEFAULT_SERVER_DIR).with_file_name("storage");
+                Volumes { named_dir: dir.clone(), dir, ..Volumes::default() }.of_other_node(node)
+            }
+        };
+        let may_be_saved = volumes.is_ok() || claim.is_provisioned;
+        let saved = claim.nodes.iter().filter_map(|node| Some((node, claim.volume(&place(node))?)));
+        let saved = saved.min_by_key(|(node, _)| !members.contains(node));
+        let (true, Some((node, volume)), Some(path)) = (may_be_saved, saved, &claim.path) else {
+            return Files::Lost;
+        };
+        match volumes {
+            Err(error) if *node == host_name().to_lowercase() => match access::check_is_root("") {
+                Ok(()) if !Path::new(PASSWORD).exists() => Files::Lost,
+                _ => Files::Withheld(format!(
+                    "the copy of {volume} cannot be read: {error}. Correct that, and run `{command}`"
+                )),
+            },
+            _ if members.contains(node) => Files::Withheld(format!(
+                "only {node} can restore the files of {volume}. To finish, run this there: {command}"
+            )),
+            _ => {
+                let steps = format!(
+                    "{node} has to restore the files of {volume}. Run `{RESTORE} {}` there, or `sudo mkdir -p -m 777 {}` if it has no copy",
+                    shell_argument(&volume.name),
+                    shell_word(path)
+                );
+                let refusal = format!(
+                    "{steps}. Then run `{command}` here on a terminal, without --yes, and answer that you have"
+                );
+                self.on_agents.insert(name.clone(), steps);
+                Files::Withheld(refusal)
+            }
+        }
+    }
+
+    /// Asks whether each volume on an agent has its files, which no member can see.
+    pub fn ask_about_agents(&self, states: &mut FileStates) -> Result<()> {
+        for (name, steps) in &self.on_agents {
+            println_escaped!("{steps}.");
+            if is_confirmed("Have you done that?")? {
+                states.insert(name.clone(), Files::Ready);
+            }
+        }
+        Ok(())
     }
 
     /// The repository's copies, if a volume is `empty`.
@@ -169,33 +235,4 @@ fn advice_to_give_up(place: &Volumes, volume: &Volume) -> String {
         line_for_empty(place, volume),
         shell_word(&place.dir.join(&volume.name).join(".keep"))
     )
-}
-
-/// The state of a volume that is not among this board's `volumes`.
-fn elsewhere(
-    claim: &Claim,
-    volumes: Result<&Volumes, &CommandError>,
-    members: &[String],
-    command: &str,
-) -> Files {
-    let is_saved_by = |node: &str| match volumes {
-        Ok(volumes) => claim.volume(&volumes.clone().of_other_node(node)).is_some(),
-        Err(_) => claim.is_provisioned && claim.path.is_some(),
-    };
-    let Some(node) = claim.nodes.iter().find(|node| members.contains(node) && is_saved_by(node))
-    else {
-        return Files::Lost;
-    };
-    let name = &claim.name;
-    match volumes {
-        Err(error) if *node == host_name().to_lowercase() => match access::check_is_root("") {
-            Ok(()) if !Path::new(PASSWORD).exists() => Files::Lost,
-            _ => Files::Withheld(format!(
-                "the copy of {name} cannot be read: {error}. Correct that, and run `{command}`"
-            )),
-        },
-        _ => Files::Withheld(format!(
-            "only {node} can restore the files of {name}. To finish, run this there: {command}"
-        )),
-    }
 }
