@@ -9,6 +9,7 @@ mod plan;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use bramble_core::backup::At;
 use bramble_core::plural::counted;
 
 use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files};
@@ -316,7 +317,10 @@ impl VolumeRestore {
     fn command(&self, name: Option<&str>) -> String {
         let query = &self.facts.query;
         let arguments = Vec::from_iter(name.into_iter().chain(query.path.as_deref()));
-        let at = query.at.map(|at| format!(" --at {at}"));
+        let at = query.at.map(|at| match at {
+            At::Revision(number) => format!(" --at {number}"),
+            At::Time(_) => format!(" --at {at}"),
+        });
         restore_command(&arguments, query.member.as_deref()) + &at.unwrap_or_default()
     }
 
