@@ -430,7 +430,7 @@ mod tests {
             ("bramble@pi", &["/s/a"], &[own[0], own[1], own[2], "bramble-name=../a"], None),
             ("pi", &["/moved"], &[COMPLETE, "mine"], Some(Quality::Complete)),
             ("pi", &["/s"], &[INCOMPLETE], Some(Quality::Incomplete)),
-            ("pi", &["/s"], &[COMPLETE, "bramble-awaits=a%2C%201%25"], Some(Quality::Incomplete)),
+            ("pi", &["/s"], &[COMPLETE, "bramble-awaits=a%2C%201%25"], Some(Quality::Awaited)),
             ("Host", &["/s/"], &[], Some(Quality::Unchecked)),
             ("pi", &[GUIDES_UNITS[0], "/s"], &[], Some(Quality::Unchecked)),
             ("host", &["/s"], &[COMPLETE], None),
