@@ -221,6 +221,26 @@ fn system_newer_copy_is_taken_from_any_place_but_only_for_its_own_cluster() {
 }
 
 #[test]
+fn system_newer_copy_keeps_its_encryption_and_the_history_before_it() {
+    const SECRET: &str = "/registry/secrets/shop/db";
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok(&format!("bramble put /registry/namespaces/shop {{}}; bramble put {SECRET} {{}}; bramble del {SECRET}"));
+    site.ok("bramble backup; age-keygen -o key.txt; bramble backup /mnt/ssd --recipient $(age-keygen -y key.txt)");
+    site.ok(r#"bramble compaction $(bramble put late 1 -w fields | sed -n 's/^"Revision" : //p')"#);
+    end_k3s_process(&site, "stop");
+    // The note of 0.10.0 has no revision.
+    site.ok(&format!(
+        "rm /run/service/jobs; cp -r {DB} /mnt/usb/db; sed -i /^Revision/d /mnt/usb/db/*.txt"
+    ));
+    wipe_card(&site, 1);
+    site.prints("bramble restore /mnt/usb --identity key.txt --yes", &["bramble-backup.db.gz.age"]);
+    site.ok(
+        "./k3s install; bramble backup; bramble status -w json | grep $(age-keygen -y key.txt)",
+    );
+    site.prints("bramble undo --identity key.txt", &["secrets/shop/db"]);
+}
+
+#[test]
 fn system_old_image_keeps_a_newer_copy_that_is_unpacked_over_it() {
     let Some(site) = Start::Switched.boot() else { return };
     let stores = "/var/lib/bramble/. /var/lib/bramble-backups/.";

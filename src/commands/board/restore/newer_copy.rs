@@ -16,6 +16,7 @@ use bramble_core::escape::shell_word;
 
 use super::arguments::RestoreArgs;
 use super::candidate::Candidate;
+use super::encryption;
 use super::present::Present;
 use super::source::{Checked, Reader};
 use crate::board::model::backups::k3s_copy::{self, K3sCopy};
@@ -40,7 +41,8 @@ pub fn prefer(
     let newest = copies
         .chain(k3s_copy::find(service))
         .filter(|copy| !(is_intact && copy.is_of_present_store))
-        .filter(|copy| copy.revision > chosen.state.revision)
+        // The note of 0.10.0 has no revision, so only the file tells.
+        .filter(|copy| copy.revision == 0 || copy.revision > chosen.state.revision)
         .max_by_key(|copy| copy.revision);
     let Some(copy) = newest else { return Ok(chosen) };
     let base = listed.iter().find(|backup| backup.name == copy.taken_after);
@@ -52,6 +54,9 @@ pub fn prefer(
     if may_continue {
         let Candidate { backup, state, lines, .. } =
             open(&copy, &chosen, request, service, reader)?;
+        if state.revision <= chosen.state.revision {
+            return Ok(chosen);
+        }
         let mut newer = backup.expect("a file has a backup");
         let bootstrap =
             |state: &Checked| with_progress(|progress| state.backup.bootstrap(progress));
@@ -60,6 +65,11 @@ pub fn prefer(
             _ => true,
         };
         if continues {
+            // The owner may have chosen a key since the backup.
+            if copy.name.ends_with(".age") {
+                let carried = &newer.backup.attachments;
+                chosen.encryption = encryption::of_backup(carried, true, &reader.identities);
+            }
             if let Some(older) = &chosen.backup {
                 newer.backup.attachments = older.backup.attachments.clone();
             }
@@ -73,7 +83,7 @@ pub fn prefer(
         }
     }
     let dir = shell_word(&copy.dir);
-    chosen.lines.push(format!("Not chosen: {dir}, revision {}, of another history", copy.revision));
+    chosen.lines.push(format!("Not chosen: {dir}, which does not continue this state"));
     chosen.lines.push(format!("  To restore it instead: sudo bramble restore {dir}"));
     Ok(chosen)
 }
@@ -103,7 +113,8 @@ fn open(
                 Some(_) => format!("{} --at {}", request.command(), chosen.state.revision),
                 None => format!("sudo bramble restore {}", shell_word(&service.config.data_dir)),
             };
-            error.remedy(format!("That file has the highest revision. To do without it: {command}"))
+            error
+                .remedy(format!("That file may have the newest state. To do without it: {command}"))
         },
     )
 }
