@@ -2,7 +2,9 @@
 
 use super::choice::Choice;
 use super::history::History;
-use super::related_histories::{RelatedHistories, is_restored_from_end, resumes};
+use super::related_histories::{
+    RelatedHistories, is_restored_beyond_end, is_restored_from_end, resumes,
+};
 use super::scope::{Selection, only};
 use crate::backup::changes::Chain;
 
@@ -26,7 +28,9 @@ impl<'t> Ancestry<'t> {
         };
         let has_all_writes = |later: History<'t>, earlier| {
             related.succeeds(later, earlier)
-                && (resumes(later, earlier) || is_restored_from_end(later, earlier))
+                && (resumes(later, earlier)
+                    || is_restored_from_end(later, earlier)
+                    || is_restored_beyond_end(later, earlier, &related.all))
         };
         let mut members = vec![choice.history];
         members.extend(only(&related.all, &|peer| {

@@ -186,6 +186,20 @@ pub fn is_restored_from_end(later: History<'_>, earlier: History<'_>) -> bool {
     matches!(later.origin(), Some(Origin::Restored { from, .. }) if *from == earlier.highest_revision())
 }
 
+/// Whether `later` was restored from a state that continues `earlier`, but is in no backup of `all`:
+/// from the WAL, or from the snapshot in k3s's `server/db`.
+pub fn is_restored_beyond_end(
+    later: History<'_>,
+    earlier: History<'_>,
+    all: &[History<'_>],
+) -> bool {
+    let Some(&Origin::Restored { from, .. }) = later.origin() else { return false };
+    let end = earlier.highest_revision();
+    let is_nearer =
+        |other: &History<'_>| other.highest_revision() > end && other.first_revision() <= from;
+    from > end && is_same_cluster(later, earlier) != Some(false) && !all.iter().any(is_nearer)
+}
+
 /// Decides [`RelatedHistories::succeeds`].
 fn takes_over(later: History<'_>, earlier: History<'_>, all: &[History<'_>]) -> bool {
     if later.replaces(earlier) && !has_borrowed_name(later, earlier, all) || resumes(later, earlier)
