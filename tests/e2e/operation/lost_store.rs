@@ -89,6 +89,18 @@ fn system_fresh_switch_moves_the_backups_of_an_earlier_name_aside() {
 }
 
 #[test]
+fn system_undo_reads_the_running_stores_history_beside_another() {
+    const SECRET: &str = "/registry/secrets/shop/db";
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok("for n in $(seq 9); do bramble put old $n; done; bramble backup");
+    site.ok(&format!("{LOSE_STORE}; echo ETCD_NAME=renamed >>/etc/default/bramble"));
+    site.ok("bramble k3s switch --fresh --yes; systemctl start k3s");
+    site.ok(&format!("bramble put /registry/namespaces/shop {{}}; bramble put {SECRET} {{}}; bramble del {SECRET}; bramble backup"));
+    site.ok(r#"bramble compaction $(bramble put late 1 -w fields | sed -n 's/^"Revision" : //p')"#);
+    site.prints("bramble undo secret shop/db --yes", &["Brought back 1 object"]);
+}
+
+#[test]
 fn system_board_that_has_left_starts_empty_and_can_switch_after_a_purge() {
     let Some(site) = Start::Switched.boot() else { return };
     site.ok(&format!("bramble k3s leave --yes; test -z \"$(find {DB} -name \"bramble-*\")\""));

@@ -46,6 +46,13 @@ impl Backups {
         };
         let running = timeline
             .choose_or_refuse(&named.selection, &named.requester)
+            .or_else(|refusal| match timeline.choose(&named.selection, &named.requester) {
+                // The running store's own history is meant, whatever else the destination has.
+                Answer::Ambiguous(options) => {
+                    options.into_iter().find(|option| option.is_of(&named.requester)).ok_or(refusal)
+                }
+                _ => Err(refusal),
+            })
             .or_else(|_| timeline.choose_or_refuse(&now, &named.requester));
         // Without the key, the headers that tell which backups belong together are unreadable too.
         let hint = if self.lacks_identity {

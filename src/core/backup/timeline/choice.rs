@@ -60,6 +60,11 @@ impl Choice<'_> {
         chain.end(stop)
     }
 
+    /// Whether the requester's store has written this history.
+    pub fn is_of(&self, requester: &Requester) -> bool {
+        requester.has_written(self.history)
+    }
+
     /// A phrase about the history's beginning, with a leading separator. It is empty if there is
     /// nothing to say.
     pub fn origin(&self) -> String {
