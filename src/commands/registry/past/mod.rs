@@ -66,6 +66,8 @@ pub struct Past<'v> {
     pub versions: Versions,
     pub values: Values,
     pub clock: Clock,
+    /// Whether a backup that was needed is damaged, or lacks its key.
+    pub has_skipped_backup: bool,
     scope: Scope,
     /// Set if values have stayed on the server.
     fetcher: Option<Fetcher>,
@@ -129,6 +131,7 @@ impl<'v> Past<'v> {
             cluster_uid: None,
             cluster_created: None,
             has_conflict: false,
+            has_skipped_backup: false,
         }
     }
 
@@ -292,7 +295,9 @@ impl<'v> Past<'v> {
             {
                 continue;
             }
-            match self.add_chain(chain, backups) {
+            let added = self.add_chain(chain, backups);
+            self.has_skipped_backup |= added.is_err();
+            match added {
                 Ok(()) => has_read_one = true,
                 Err(OpenError::Unusable(fault)) => print_warnings(&[fault.to_string()]),
                 Err(OpenError::NeedsIdentity(fault)) => locked.push(fault),

@@ -111,6 +111,7 @@ impl UndoCommand<'_> {
         let mistake =
             if query.object.is_some() { found } else { self.separate(&deletions, found, query)? };
         let neighbours = self.mention_neighbours(&deletions, &mistake, query);
+        let lacks_backups = lacks_backups || past.has_skipped_backup;
         let unseen = if lacks_backups { self.mention_unseen_start(&mistake, query) } else { None };
         let uncovered = unseen.or(neighbours);
         Ok(Choice { mistake, uncovered })
@@ -181,6 +182,7 @@ impl UndoCommand<'_> {
         drop(deletions);
         self.catch_up()?;
         let neighbours = self.mention_neighbours(&deletions::find(&self.cluster), &mistake, &query);
+        let has_backups = has_backups && !self.cluster.past.has_skipped_backup;
         let unseen = if has_backups { None } else { self.mention_unseen_start(&mistake, &query) };
         let uncovered = unseen.or(neighbours);
         Ok(Some(Choice { mistake, uncovered }))
@@ -256,7 +258,7 @@ impl UndoCommand<'_> {
         if is_script && is_whole_namespace && query.since.is_none() { error } else { None }
     }
 
-    /// Warns if `mistake` may have begun before the key history, which is all that could be read.
+    /// Warns if `mistake` may have begun before the known changes, whose predecessors could not be read.
     /// Returns the error with which its undo must end.
     fn mention_unseen_start(&self, mistake: &Mistake, query: &Query<'_>) -> Option<CommandError> {
         let past = &self.cluster.past;
@@ -272,11 +274,14 @@ impl UndoCommand<'_> {
             return None;
         }
         let problem = failure(
-            "no backup could be read, so whatever was deleted before the start of the key history is left out",
+            "the backups from before the known changes could not be read, so whatever was deleted then is left out",
         )
         .remedy(format!(
             "To finish, add --backup PLACE, and --identity FILE for encrypted backups, to: {}",
-            command_lines::command_without_moment(mistake, past.view)
+            match query.since {
+                Some(_) => command_lines::since_command(query.namespace, first, past.view),
+                None => command_lines::command_without_moment(mistake, past.view),
+            }
         ));
         println_escaped!("Warning: {problem}");
         if self.consent.dry_run { None } else { Some(problem) }

@@ -411,3 +411,27 @@ fn routine_deletion_of_data_is_named_and_an_edited_default_account_returns() {
     let advice = text.split_once("name it: sudo bramble undo ").unwrap().1.lines().next().unwrap();
     store.undo(advice, "secrets/shop/hook");
 }
+
+#[test]
+fn undo_since_a_moment_in_a_damaged_backup_is_unfinished() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display();
+    let builder =
+        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
+    let store = Store::on(builder.start());
+    let back_up = || crate::e2e::backup::scheduled::request(&store.server).unwrap();
+    store.put("secrets/shop/first", json!({}));
+    store.put("secrets/shop/second", json!({}));
+    let since = store.pause();
+    store.delete("secrets/shop/first");
+    back_up();
+    let earlier =
+        Vec::from_iter(std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path()));
+    store.server.client().call(&compact(store.pause()));
+    back_up();
+    earlier.iter().for_each(|file| crate::support::corruption::ruin(file));
+    store.pause();
+    store.delete("secrets/shop/second");
+    let text = store.undo(&format!("--since {since} --backup {place}"), "secrets/shop/second");
+    assert_says(&text, &["could not be read"]);
+}
