@@ -77,6 +77,11 @@ impl Assessment {
                 report.findings.extend(timer::check(report.volumes.as_ref(), &service));
             }
             if let Some(finding) = unrestored_backup(facts, &service) {
+                // Without an argument, that command would not search the disk.
+                let others = report.findings.iter_mut();
+                for other in others.filter(|other| other.command.as_deref() == Some(RESTORE)) {
+                    other.command.clone_from(&finding.command);
+                }
                 report.findings.insert(0, finding);
             }
         }

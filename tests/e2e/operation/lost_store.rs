@@ -296,6 +296,14 @@ fn system_new_card_finds_the_backup_in_the_unpacked_k3s_directories() {
     wipe_card(&site, 1);
     site.ok("tar -C / -xf k3s.tar");
     site.eventually(&format!("bramble status 2>&1 | grep \"sudo bramble restore {DB}\""));
+    site.ok(
+        "mkdir /mnt/usb/bramble; touch /mnt/usb/bramble/board-000001-20270101T000000Z-rev2.db.gz",
+    );
+    let status = site.eventually(
+        "bramble status >status || true; grep -q \"restore /mnt/usb\" status; cat status",
+    );
+    assert!(!status.contains("bramble restore\n"), "{status}");
+    site.ok("rm -r /mnt/usb/bramble");
     site.prints("bramble restore --yes", &["bramble-backup.db.gz"]);
     site.ok("./k3s install");
     site.assert_serves_all();

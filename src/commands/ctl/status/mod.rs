@@ -32,6 +32,9 @@ use problem::critical;
 /// the rest of its timeout.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 
+/// How long a new report may take, before the page shows the last one.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How long a report that the page must not lack may take.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -117,7 +120,11 @@ fn refresh_reports() {
         let is_switching =
             [SWITCH_JOURNAL, HANDOVER_JOURNAL].iter().any(|record| Path::new(record).exists());
         block_on(timeout_after(
-            Some(if is_switching || report::is_missing() { REPORT_TIMEOUT } else { FIRST_ATTEMPT }),
+            Some(if is_switching || report::is_missing() {
+                REPORT_TIMEOUT
+            } else {
+                REFRESH_TIMEOUT
+            }),
             smol::unblock(publish),
         ));
     }
