@@ -278,12 +278,20 @@ fn files_of_another_cluster_are_rejected() {
 
 #[test]
 fn corruption_that_the_checkpoint_covers_is_skipped() {
-    let mut sample = sample(8, &[]);
+    let position = |bytes: &[u8], key: &[u8]| bytes.windows(5).position(|bytes| bytes == key);
+    // A start reads only the segments with entries after the checkpoint, which ends with `key12`.
+    // Where a segment ends depends on the threads' timing.
+    let has_both =
+        |bytes: &[u8]| position(bytes, b"key12").and(position(bytes, b"key13")).is_some();
+    let mut samples = (8..28).map(|seed| sample(seed, &[]));
+    let mut sample =
+        samples.find(|sample| sample.wal.values().any(|bytes| has_both(bytes))).unwrap();
     let mut wal = sample.wal.clone();
-    let position = |bytes: &[u8]| bytes.windows(5).position(|bytes| bytes == b"key12");
-    let bytes = wal.values_mut().find(|bytes| position(bytes).is_some()).unwrap();
-    let at = position(bytes).unwrap();
-    bytes[at] ^= 1;
+    for bytes in wal.values_mut() {
+        if let Some(at) = position(bytes, b"key12") {
+            bytes[at] ^= 1;
+        }
+    }
     assert_eq!(sample.start(&wal).unwrap(), sample.revision);
     sample.rig.on_corruption = OnCorruption::Stop;
     sample.refused(&wal, "--on-corruption=stop");
