@@ -18,6 +18,7 @@ take_upgrade_steps() {
 take_rollback_steps() {
     package=released
     install_package pi1
+    on pi1 'sudo systemctl start bramble-volumes'
 }
 
 scenario_rolled_back_card() {
