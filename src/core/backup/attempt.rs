@@ -214,6 +214,9 @@ impl BackupJob {
             }
             "is intact and up to date"
         } else {
+            if self.settings.log_interval.is_some() && !self.link.needs_full() {
+                self.transfer.watchdog.suspended(|| self.link.catch_up());
+            }
             let store_bytes = self.server.used_bytes();
             self.make_room(&mut survey, store_bytes)?;
             let written = self.write_backup(&survey, store_bytes);

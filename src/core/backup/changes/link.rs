@@ -58,6 +58,10 @@ struct State {
     sent: BTreeMap<u32, SentPiece>,
     /// The number of committed pieces in that log. `None` until the log's thread has found its end.
     committed: Option<u32>,
+    /// A full backup waits for the log's thread to begin a step.
+    is_step_due: bool,
+    /// That thread is in such a step.
+    is_in_due_step: bool,
     is_stopping: bool,
     is_stopped: bool,
 }
@@ -106,6 +110,17 @@ impl Link {
         std::mem::take(&mut self.lock().has_gone_back)
     }
 
+    /// Brings the log up to date ahead of its interval, unless the destination takes too long. A new
+    /// chain would otherwise leave the moments since the last piece out of a restore's reach.
+    pub(crate) fn catch_up(&self) {
+        let mut state = self.lock();
+        state.is_step_due = state.base.is_some();
+        self.0.1.notify_all();
+        let is_behind =
+            |state: &mut State| (state.is_step_due || state.is_in_due_step) && !state.is_stopped;
+        drop(self.0.1.wait_timeout_while(state, FLUSH_TIMEOUT, is_behind).expect(POISONED));
+    }
+
     /// Sends the last changes, unless the destination takes too long.
     pub fn flush(&self) {
         let mut state = self.lock();
@@ -132,8 +147,13 @@ impl Link {
 
     /// Waits for at most `delay`. Returns any new base, and whether the member is stopping.
     pub(super) fn wait(&self, delay: Duration) -> (Option<Base>, bool) {
-        let is_idle = |state: &mut State| !state.is_base_new && !state.is_stopping;
-        let mut state = self.0.1.wait_timeout_while(self.lock(), delay, is_idle).expect(POISONED).0;
+        let mut state = self.lock();
+        state.is_in_due_step = false;
+        self.0.1.notify_all();
+        let is_idle =
+            |state: &mut State| !state.is_base_new && !state.is_step_due && !state.is_stopping;
+        let mut state = self.0.1.wait_timeout_while(state, delay, is_idle).expect(POISONED).0;
+        state.is_in_due_step = std::mem::take(&mut state.is_step_due);
         let is_new = std::mem::take(&mut state.is_base_new);
         self.0.1.notify_all();
         (state.base.clone().filter(|_| is_new), state.is_stopping)

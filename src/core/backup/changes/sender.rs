@@ -15,6 +15,7 @@
 //!   default directory, they [wait for another change](#the-default-directory).
 //! - **The disk is nearly full, and the log exceeds its full backup or cannot be written:** a full
 //!   backup makes space (`backup/attempt.rs`) and starts a new chain.
+//! - **A full backup begins:** the changes so far are sent first, within 5 s.
 //! - **A full backup expires:** its log is removed with it.
 //! - **The log reaches 5,000 pieces, or unpacked both 256 MiB and twice the store's size:** a full
 //!   backup starts a new chain. If none succeeds, the log stops at twice that length.

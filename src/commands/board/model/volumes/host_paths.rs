@@ -98,6 +98,6 @@ mod tests {
             ["/srv/home", "/mnt/ssd/photos"].map(Path::new)
         );
         let monitor = table(&["179:2 / /host ro", "8:1 / /host/mnt/ssd rw"]);
-        assert_eq!(of_container(&monitor, &host), [Path::new(""); 0]);
+        assert_eq!(of_container(&monitor, &host).len(), 0);
     }
 }
