@@ -144,7 +144,7 @@ fn system_restore_takes_the_newest_good_state() {
         "bramble restore saved --yes",
         &["Present store: unreadable", "Skipping the damaged backup"],
     );
-    assert_eq!(board.keys(), "a");
+    assert_eq!(board.keys(), "a b", "the earlier backup's log reaches the damaged one");
 }
 
 #[test]
