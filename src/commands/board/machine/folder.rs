@@ -169,6 +169,11 @@ pub fn create_dir(path: impl AsRef<Path>, mode: u32) -> Result<()> {
     Ok(sync_dir(parent(path))?)
 }
 
+/// Whether `dir` can be read and has no entries.
+pub fn is_empty(dir: &Path) -> bool {
+    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none())
+}
+
 /// The resolved form of `path`, or of its nearest ancestor that exists.
 pub fn existing_part(path: &Path) -> PathBuf {
     path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()

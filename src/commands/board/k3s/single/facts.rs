@@ -1,6 +1,5 @@
 //! Inspects k3s, the service and its store. It changes nothing.
 
-use std::fs;
 use std::path::Path;
 
 use bramble_core::config::Tls;
@@ -10,6 +9,7 @@ use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::server::offline::check_stopped;
 
 use super::plan::refused;
+use crate::board::machine::folder;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::k3s::drop_in::Texts;
 use crate::board::model::k3s::facts::StoreFacts;
@@ -53,9 +53,8 @@ impl Node {
     /// Whether the service of a single board has no store, and waits for one. A restore or a move
     /// that has begun leaves files in the staging directory, and does not count.
     pub fn awaits_restore(&self) -> bool {
-        let staged = fs::read_dir(self.service.config.dirs().staging());
         self.facts.store.kind == StoreKind::Empty
-            && staged.is_ok_and(|mut entries| entries.next().is_none())
+            && folder::is_empty(&self.service.config.dirs().staging())
     }
 
     /// The datastore that k3s would select now.

@@ -19,6 +19,7 @@ use bramble_core::data_dir::{DataDir, Marker};
 use bramble_core::error::Fault;
 use bramble_core::pending_file::{parent, sync_dir};
 
+use crate::board::machine::folder;
 use crate::terminal::Result;
 
 /// The extension of the directory that collects several files before it gets its number.
@@ -171,9 +172,7 @@ fn beside_or_inside(
 
 /// The first `PREFIX.LABEL-N` that is missing or empty.
 pub fn first_unused(prefix: &Path, label: &str) -> PathBuf {
-    let is_unused = |path: &PathBuf| {
-        !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
-    };
+    let is_unused = |path: &PathBuf| !path.exists() || folder::is_empty(path);
     let mut names =
         (1_u32..).map(|number| prefix.with_added_extension(format!("{label}-{number}")));
     names.find(is_unused).expect("a directory has fewer entries")

@@ -31,7 +31,7 @@ use super::salvage::{DAMAGED, Salvage, staged_path};
 use super::{
     BESIDE, NO_FILES, STAGING, Volume, Volumes, eviction_threshold, has_files, shares_file_system,
 };
-use crate::board::machine::folder;
+use crate::board::machine::folder::{self, is_empty};
 use crate::board::machine::mounts::Mounts;
 use crate::board::model::k3s::storage;
 use crate::terminal::progress::with_progress;
@@ -474,10 +474,6 @@ fn lacking_files(
         names.join(", ")
     );
     (!names.is_empty()).then(|| failure(cause))
-}
-
-fn is_empty(dir: &Path) -> bool {
-    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// The bytes that a process has written. restic 0.14 reports no progress of a restore.
