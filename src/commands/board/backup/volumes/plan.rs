@@ -88,9 +88,10 @@ impl JobRecord {
 }
 
 pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
+    let known = facts.known();
     // A volume may have come from another board, or this board may have had another name.
     let mut earlier = Vec::from_iter(facts.copies.iter().filter(|copy| copy.board == place.node));
-    for volume in facts.known().values() {
+    for volume in known.values() {
         earlier.extend(selection::fitting(&facts.copies, volume, place));
     }
     let last_sequence = earlier.iter().map(|copy| copy.run.sequence).max().unwrap_or_default();
@@ -132,7 +133,7 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
     };
     let awaits = |name: &str| facts.awaited.as_ref().is_some_and(|all| !all.has_own_files(name));
     // An agent has no PersistentVolumes, whose absence would tell a restore that a volume is deleted.
-    let remaining = selection::remaining(&facts.copies, &facts.known(), place);
+    let remaining = selection::remaining(&facts.copies, &known, place);
     let vanished = remaining.iter().map(|group| &group[0].volume);
     let deleted = vanished.filter(|volume| volume.claim.is_none() && !awaits(&volume.name));
     let deleted = Vec::from_iter(deleted.map(|volume| volume.name.clone()));
