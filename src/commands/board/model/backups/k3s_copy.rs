@@ -66,7 +66,7 @@ enum Occasion {
     K3sHasStopped,
 }
 
-/// What [`K3S_NOTE`] says about the snapshot. A field that the file lacks is empty or 0.
+/// The snapshot's metadata, parsed from [`K3S_NOTE`]. A missing field is empty or 0.
 ///
 /// The `member` directory keeps the same file. The snapshot is that of the present store only while
 /// both agree, which a restore, a fresh start, an old image of the card or an unpacked archive ends.
