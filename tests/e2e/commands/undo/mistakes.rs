@@ -8,6 +8,12 @@ fn record(status: &str) -> Value {
     json!({"metadata": {"labels": {"status": status}}})
 }
 
+/// A store that writes only full backups to `dir`, so that a compaction leaves a gap.
+fn store_without_log(dir: &std::path::Path) -> Store {
+    let builder = Server::builder().flag(format!("--backup-dir={}", dir.display()));
+    Store::on(builder.flag("--backup-log-interval=0").start())
+}
+
 #[test]
 fn namespace_returns_as_it_was_with_owners_first() {
     let store = Store::start();
@@ -123,9 +129,7 @@ fn names_and_moments_select_and_survivors_stay() {
 fn gap_is_named_and_an_outdated_schedule_does_not_repeat() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let builder =
-        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
-    let store = Store::on(builder.start());
+    let store = store_without_log(dir.path());
     store.put(
         "cronjobs/shop/nightly",
         json!({"status": {"lastScheduleTime": "2001-01-01T00:00:00Z"}}),
@@ -151,9 +155,7 @@ fn object_that_may_have_changed_in_a_gap_returns_only_for_a_named_moment() {
     const SECRET: &str = "secrets/shop/db";
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let builder =
-        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
-    let store = Store::on(builder.start());
+    let store = store_without_log(dir.path());
     store.put(SECRET, json!({"data": {"password": "old"}}));
     store.put("configmaps/shop/a", json!({}));
     store.terminate("namespaces/shop");
@@ -181,12 +183,7 @@ fn object_that_may_have_changed_in_a_gap_returns_only_for_a_named_moment() {
 fn deletions_in_a_gap_are_not_taken_for_one_mistake() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let store = Store::on(
-        Server::builder()
-            .flag(format!("--backup-dir={place}"))
-            .flag("--backup-log-interval=0")
-            .start(),
-    );
+    let store = store_without_log(dir.path());
     store.put(
         "rolebindings/shop/guest",
         json!({"roleRef": {"name": "admin"}, "subjects": [{"name": "guest"}]}),
@@ -319,9 +316,7 @@ fn object_that_may_have_had_a_successor_in_a_gap_is_left_out() {
     const SECRET: &str = "secrets/shop/db";
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let builder =
-        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
-    let store = Store::on(builder.start());
+    let store = store_without_log(dir.path());
     for password in ["old", "new"] {
         store.put(SECRET, json!({"data": {"password": password}}));
         store.pause();
@@ -416,9 +411,7 @@ fn routine_deletion_of_data_is_named_and_an_edited_default_account_returns() {
 fn undo_since_a_moment_in_a_damaged_backup_is_unfinished() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let builder =
-        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
-    let store = Store::on(builder.start());
+    let store = store_without_log(dir.path());
     let back_up = || crate::e2e::backup::scheduled::request(&store.server).unwrap();
     store.put("secrets/shop/first", json!({}));
     store.put("secrets/shop/second", json!({}));
