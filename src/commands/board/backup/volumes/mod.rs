@@ -318,7 +318,7 @@ impl Job {
         has_leftovers: bool,
     ) -> Result<()> {
         let awaited = Awaited::read();
-        let is_awaited = |name: &str| awaited.as_ref().is_some_and(|all| !all.has_own_files(name));
+        let is_awaited = |name: &str| Awaited::includes(awaited.as_ref(), name);
         let expired =
             retention::expired(copies, run.night, &facts.known(), &self.volumes, &is_awaited);
         // After damage, an old copy may be the only intact one.

@@ -131,7 +131,7 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
         is_synced: true,
         ..last
     };
-    let awaits = |name: &str| facts.awaited.as_ref().is_some_and(|all| !all.has_own_files(name));
+    let awaits = |name: &str| Awaited::includes(facts.awaited.as_ref(), name);
     // An agent has no PersistentVolumes, whose absence would tell a restore that a volume is deleted.
     let remaining = selection::remaining(&facts.copies, &known, place);
     let vanished = remaining.iter().map(|group| &group[0].volume);

@@ -118,8 +118,13 @@ impl Awaited {
         folder::write_private(Awaited::path(), &bramble_core::json::to_string(self))
     }
 
+    /// Whether there is a `record`, and the volume `name` awaits its files by it.
+    pub fn includes(record: Option<&Awaited>, name: &str) -> bool {
+        record.is_some_and(|record| !record.has_own_files(name))
+    }
+
     /// Whether the files in the volume `name`, if it has any, are known to be its own.
-    pub fn has_own_files(&self, name: &str) -> bool {
+    fn has_own_files(&self, name: &str) -> bool {
         // The record is made before the store tells which directories have nested volumes.
         let has_survived = self.survivors.iter().any(|top| Path::new(name).starts_with(top));
         let is_settled = has_survived && !self.is_inherited || self.filled.contains(name);

@@ -82,7 +82,7 @@ impl CoverageFacts {
         let has_lost_claim = |copy: &SavedCopy| {
             self.claims.is_some() && volume.claim.is_none() && copy.volume.claim.is_some()
         };
-        let is_awaited = self.awaited.as_ref().is_some_and(|all| !all.has_own_files(&volume.name));
+        let is_awaited = Awaited::includes(self.awaited.as_ref(), &volume.name);
         let lack = match copy {
             _ if self.obstacle.is_some() => self.obstacle,
             _ if is_awaited => Some(UnsavedReason::NotRestored),

@@ -173,7 +173,7 @@ fn step(facts: &VolumeFacts, volume: &Volume) -> Result<VolumeStep> {
     };
     let refill = copy.map(|copy| Refill::new(volume, copy, &further, facts.query.member.clone()));
     let name = &volume.name;
-    let is_awaited = facts.awaited.as_ref().is_some_and(|record| !record.has_own_files(name));
+    let is_awaited = Awaited::includes(facts.awaited.as_ref(), name);
     let action = match (facts.with_files.contains(name), copy) {
         (true, Some(_)) if is_awaited || facts.outdated.contains(name) => VolumeAction::KeepInDoubt,
         (true, _) => VolumeAction::Keep,
