@@ -395,6 +395,16 @@ fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
     }
     site.ok(&format!("rm {DIR}/.nobackup; cp k3s {PHOTO}; {UNDO}; {RUN}"));
 
+    // After a failed restore, files in the volume pass for its own only if the owner says so.
+    wrap_restic(&site, r#"case "$*" in *" restore "*) exit 1 ;; esac; exec $real "$@""#);
+    site.run(&format!("{delete}; {UNDO}")).failure(1, "not everything is back");
+    let output = site.run(&format!("rm /run/bin/restic; install -D /dev/null {DIR}/new; {UNDO}"));
+    output.failure(1, "not everything is back");
+    assert!(output.text().contains("may be new or incomplete"), "{}", output.text());
+    assert_eq!(existing(), [false; 3]);
+    site.ok(&format!("touch {DIR}/.bramble-keep; {UNDO}; test ! -e {PHOTO}"));
+    assert_eq!(existing(), [true; 3]);
+
     // The provisioner has begun, so the policy Retain comes too late.
     let mut retained = persistent_volume("data", DIR, &site.ok("hostname").trim().to_lowercase());
     retained["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");

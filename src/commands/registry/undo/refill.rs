@@ -14,6 +14,7 @@ use crate::board::model::k3s::Installation;
 use crate::board::model::k3s::files::DEFAULT_SERVER_DIR;
 use crate::board::model::k3s::installation::host_name;
 use crate::board::model::service::Service;
+use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
@@ -23,6 +24,9 @@ use crate::board::model::volumes::saved::Overtaken;
 use crate::board::model::volumes::{PASSWORD, RESTORE, Volume, VolumeSet, Volumes, selection};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result, failure, is_confirmed};
+
+/// With this file in a volume, the owner accepts the volume as it is.
+const ACCEPTED: &str = ".bramble-keep";
 
 /// The volumes that this board can fill, but has not yet.
 #[derive(Default)]
@@ -52,39 +56,47 @@ impl Refills {
             let object = cluster.last_known(name).unwrap_or_default();
             let stored = object.to_string();
             let claim = claims::parse(name.name.as_bytes(), stored.as_bytes()).unwrap_or_default();
-            match board.as_ref().ok().and_then(|(volumes, _)| claim.volume(volumes)) {
-                Some(volume) => _ = here.insert(name, volume),
+            let place = board.as_ref().map(|(place, _)| place);
+            if let Some(volume) = place.ok().and_then(|place| claim.volume(place)) {
+                here.insert(name, volume);
+            } else if is_reclaimed(&object) {
+                let state = self.examine_elsewhere(name, &claim, place, members, command);
+                states.insert(name.clone(), state);
+            } else {
                 // This board cannot see the directory, and nothing says that it is empty.
-                None if !is_reclaimed(&object) => _ = states.insert(name.clone(), Files::Ready),
-                None => {
-                    let state = self.examine_elsewhere(
-                        name,
-                        &claim,
-                        board.as_ref().map(|board| &board.0),
-                        members,
-                        command,
-                    );
-                    states.insert(name.clone(), state);
-                }
+                states.insert(name.clone(), Files::Ready);
             }
         }
         let Ok((place, service)) = board else { return };
-        let empty = here.values().filter(|volume| !place.has_files(&volume.name));
-        let empty = VolumeSet::from_iter(empty.map(|volume| (volume.name.clone(), volume.clone())));
-        let copies = self.read_copies(&place, &service, &empty);
+        let awaited = Awaited::read();
+        let lacks_own_files = |volume: &&Volume| {
+            let is_in_doubt = Awaited::includes(awaited.as_ref(), &volume.name)
+                && !place.dir.join(&volume.name).join(ACCEPTED).exists();
+            is_in_doubt || !place.has_files(&volume.name)
+        };
+        let lacking = here.values().filter(lacks_own_files);
+        let lacking =
+            VolumeSet::from_iter(lacking.map(|volume| (volume.name.clone(), volume.clone())));
+        let copies = self.read_copies(&place, &service, &lacking);
         for (name, volume) in here {
             let own = copies.as_ref().map(|copies| {
                 let fitting = selection::fitting(copies, &volume, &place);
                 selection::newest(&fitting).map(|copy| Refill::new(&volume, copy, &fitting, None))
             });
-            let exists = place.dir.join(&volume.name).is_dir();
+            let dir = place.dir.join(&volume.name);
             let state = match own {
-                _ if !empty.contains_key(&volume.name) => Files::Ready,
+                _ if !lacking.contains_key(&volume.name) => Files::Ready,
+                Ok(Some(_)) if place.has_files(&volume.name) => Files::Withheld(format!(
+                    "{volume} awaits its files, so those in {} may be new or incomplete. To get the saved ones, move those away, \
+                     and run `{command}`. {}",
+                    dir.display(),
+                    advice_to_give_up(&place, &volume)
+                )),
                 Ok(Some(refill)) => {
                     self.pending.insert(name.clone(), refill);
                     Files::Ready
                 }
-                Ok(None) if exists => Files::Ready,
+                Ok(None) if dir.is_dir() => Files::Ready,
                 Ok(None) => Files::Lost,
                 Err(error) => Files::Withheld(format!(
                     "the copy of {volume} cannot be read: {error}. Correct that, and run `{command}`. {}",
@@ -154,18 +166,18 @@ impl Refills {
         Ok(())
     }
 
-    /// The repository's copies, if a volume is `empty`.
+    /// The repository's copies, if a volume is `lacking` its files.
     fn read_copies(
         &mut self,
         place: &Volumes,
         service: &Service,
-        empty: &VolumeSet,
+        lacking: &VolumeSet,
     ) -> Result<Vec<SavedCopy>> {
-        empty.keys().try_for_each(|name| place.check_is_mounted(name))?;
-        let restic = if empty.is_empty() { None } else { Restic::for_restore(service)? };
+        lacking.keys().try_for_each(|name| place.check_is_mounted(name))?;
+        let restic = if lacking.is_empty() { None } else { Restic::for_restore(service)? };
         let Some(restic) = restic else { return Ok(Vec::new()) };
         let catalog = with_elapsed("Reading the volumes' repository", || {
-            Catalog::read(&restic, place, empty)
+            Catalog::read(&restic, place, lacking)
         })?;
         if catalog.has_unreadable {
             let command = restore_command(&["CLAIM"], None);
@@ -228,11 +240,10 @@ impl Refills {
     }
 }
 
-/// A volume that has any file counts as filled.
 fn advice_to_give_up(place: &Volumes, volume: &Volume) -> String {
     format!(
-        "To give its files up instead, first run `{} && sudo touch {}`",
+        "To give the saved files up instead, first run `{} && sudo touch {}`",
         line_for_empty(place, volume),
-        shell_word(&place.dir.join(&volume.name).join(".keep"))
+        shell_word(&place.dir.join(&volume.name).join(ACCEPTED))
     )
 }
