@@ -374,6 +374,13 @@ fn system_agent_gets_its_volumes_back_before_or_after_its_installation() {
         site.ok(&format!("{first}; bramble restore /mnt/usb --yes"));
         site.ok(&format!("cmp k3s {PHOTO}; test -L {WANTS}/bramble-volumes.timer"));
     }
+    // With a `pathPattern`, undo names a directory within one that the agent has saved.
+    let nested = format!("{STORAGE}/shop/data");
+    site.ok(&format!("install -D k3s {nested}/photo; {RUN}; rm -r {nested}; {RUN}"));
+    site.prints(&format!("{RESTORE} shop/data"), &["Restoring shop/data from copy 2"]);
+    site.ok(&format!("cmp k3s {nested}/photo"));
+    site.refuses(&format!("{RESTORE} shop/typo"), 1, "has no copy");
+
     site.run_on(2, AGENT).success();
     let plan = format!("bramble cluster init {BOARDS} --ssh --dry-run");
     site.prints(&plan, &["10.79.0.2 is a k3s agent"]);

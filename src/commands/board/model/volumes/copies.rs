@@ -39,6 +39,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bramble_core::backup::format_time;
 use bramble_core::go::format_bytes;
 use bramble_core::host::system_time;
+use bramble_core::pending_file::parent;
 use bramble_core::time_text::span;
 use jiff::civil::Date;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -209,6 +210,38 @@ impl Catalog {
             .sort_by_key(|copy| (Reverse(copy.run.sequence), copy.quality, Reverse(copy.time)));
         catalog
     }
+}
+
+/// The copies of the directory `name` within the `board`'s volumes without a claim. An agent knows
+/// no claims, so it saves all volumes of a provisioner's `pathPattern` as their top directory.
+pub(crate) fn within(
+    copies: &[SavedCopy],
+    name: &str,
+    board: &str,
+    restic: &Restic,
+) -> Result<Vec<SavedCopy>> {
+    let mut parts = Vec::new();
+    for whole in copies.iter().filter(|copy| copy.board == board && copy.volume.claim.is_none()) {
+        let Ok(part) = Path::new(name).strip_prefix(&whole.volume.name) else { continue };
+        let path = whole.path.join(part);
+        let entries = restic.list(&whole.id, &[parent(&path).to_owned()])?;
+        if entries.iter().any(|entry| entry.kind == "dir" && entry.path == path) {
+            let below = |paths: &[String]| {
+                let relative =
+                    paths.iter().filter_map(|path| Path::new(path).strip_prefix(part).ok());
+                relative.map(|path| path.display().to_string()).collect()
+            };
+            parts.push(SavedCopy {
+                volume: Volume::unclaimed(name),
+                bytes: None,
+                sparse_files: below(&whole.sparse_files),
+                left_out: below(&whole.left_out),
+                path,
+                ..whole.clone()
+            });
+        }
+    }
+    Ok(parts)
 }
 
 impl Snapshot {

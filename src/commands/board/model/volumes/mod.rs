@@ -92,6 +92,12 @@ impl Volume {
     pub fn unclaimed(name: &str) -> Volume {
         Volume { name: name.to_owned(), ..Volume::default() }
     }
+
+    /// Whether `name` is that of its claim, its PersistentVolume or its directory.
+    pub fn is_named(&self, name: &str) -> bool {
+        let names = [self.claim.as_ref(), self.persistent_volume.as_ref(), Some(&self.name)];
+        names.into_iter().flatten().any(|known| known == name)
+    }
 }
 
 /// The name by which the owner knows it.

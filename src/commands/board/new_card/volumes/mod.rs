@@ -17,7 +17,7 @@ use crate::board::model::prerequisites;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::Claim;
-use crate::board::model::volumes::copies::{Catalog, SavedCopy};
+use crate::board::model::volumes::copies::{self, Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::{Repository, restore_command};
 use crate::board::model::volumes::restic::Restic;
@@ -66,6 +66,12 @@ impl VolumeRestore {
         let Catalog { mut copies, boards, has_unreadable } =
             restic.as_ref().map(read).transpose()?.unwrap_or_default();
         copies.retain(|copy| query.member.is_none() || copy.board == volumes.node);
+        if let Some((name, restic)) = query.name.as_deref().zip(restic.as_ref())
+            && volumes.is_volume(name)
+            && !copies.iter().any(|copy| copy.volume.is_named(name))
+        {
+            copies.extend(copies::within(&copies, name, &volumes.node, restic)?);
+        }
         if !is_running {
             claimed = selection::last_claimed(&copies, &volumes);
         }

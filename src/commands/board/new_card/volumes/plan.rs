@@ -110,10 +110,7 @@ pub fn part(path: &str) -> Result<PathBuf> {
 
 /// A claim's name means its present volume, or else the last one that was saved.
 fn named(facts: &VolumeFacts, name: &str) -> Result<VolumeStep> {
-    let is_named = |volume: &&Volume| {
-        let names = [volume.claim.as_ref(), volume.persistent_volume.as_ref(), Some(&volume.name)];
-        names.into_iter().flatten().any(|known| known == name)
-    };
+    let is_named = |volume: &&Volume| volume.is_named(name);
     let stored = facts.own.values().chain(facts.claimed.values()).filter(is_named);
     let saved = facts.copies.iter().filter(|copy| copy.board == facts.place.node);
     let volume = stored.min_by_key(|volume| volume.is_released);
