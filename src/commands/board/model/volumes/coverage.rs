@@ -2,6 +2,7 @@
 //! status. It runs no restic, and lists no disk that may be asleep.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use bramble_core::server::{CardLoss, UnsavedReason, UnsavedVolume, VolumeReport};
@@ -22,6 +23,8 @@ struct CoverageFacts {
     claims: Option<Vec<Claim>>,
     /// The volumes with files, if the directory was read.
     listed: BTreeSet<String>,
+    /// A file in the storage directory itself, if that was read. It belongs to no volume.
+    loose_file: Option<PathBuf>,
     /// The directories that Pods have mounted for writing.
     mounted: BTreeSet<PathBuf>,
     saved: Saved,
@@ -43,7 +46,12 @@ pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeRepor
     let claims = if service.found.is_running() { Some(claims::read(service)?) } else { None };
     claims::check_are_readable(claims.as_deref().unwrap_or_default())?;
     let mut listed = BTreeSet::new();
+    let mut loose_file = None;
     if is_on_card(&volumes.dir) {
+        let entries = fs::read_dir(&volumes.dir).into_iter().flatten().flatten();
+        let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+        let is_repository = volumes.excluded.contains(&volumes.dir);
+        loose_file = if is_repository { None } else { files.map(|file| file.path()).min() };
         let mut claimed = volumes.claimed(claims.as_deref().unwrap_or_default());
         claimed.retain(|name, _| Path::new(name).is_relative());
         listed.extend(volumes.present(&claimed).unwrap_or_default().into_keys());
@@ -60,6 +68,7 @@ pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeRepor
     let facts = CoverageFacts {
         claims,
         listed,
+        loose_file,
         mounted: host_paths::mounted(&mounts.0),
         obstacle,
         is_carried: saved.is_carried(service),
@@ -127,13 +136,15 @@ fn compare(
     let dirs = claims.iter().filter_map(|claim| claim.path.as_ref());
     let dirs = Vec::from_iter(dirs.chain([&volumes.dir]));
     let mounted = facts.mounted.iter().filter(|path| !dirs.iter().any(|dir| path.starts_with(dir)));
-    let host_paths = Vec::from_iter(mounted.map(|path| Claim {
-        name: "a Pod's hostPath".to_owned(),
+    let stray = |name: &str, path: &PathBuf| Claim {
+        name: name.to_owned(),
         path: Some(path.clone()),
         ..Claim::default()
-    }));
-    let of_pods = host_paths.iter().map(|path| (path, None));
-    for (claim, volume) in of_claims.chain(of_others).chain(of_pods) {
+    };
+    let mut strays = Vec::from_iter(mounted.map(|path| stray("a Pod's hostPath", path)));
+    strays.extend(facts.loose_file.iter().map(|path| stray("data outside the volumes", path)));
+    let of_strays = strays.iter().map(|stray| (stray, None));
+    for (claim, volume) in of_claims.chain(of_others).chain(of_strays) {
         let path = volume.as_ref().map(|own| volumes.dir.join(&own.name)).or(claim.path.clone());
         let is_lost = claim.may_be_on(volumes) && path.as_deref().is_some_and(is_on_card);
         let mut loss = CardLoss::Files;
@@ -225,6 +236,9 @@ mod tests {
         };
         assert_eq!(outcome(&facts, true), (1, vec![], CardLoss::RecentChanges));
         assert_eq!(outcome(&facts, false), (1, vec![], CardLoss::Nothing));
+        facts.loose_file = Some("/s/notes.txt".into());
+        assert_eq!(outcome(&facts, true), (1, vec![OtherPath], CardLoss::Files));
+        facts.loose_file = None;
         facts.claims.get_or_insert_default().extend(others.map(|(path, node)| claim(path, node)));
         facts.listed.insert("by-hand".into());
         facts.mounted = ["/s/a", "/srv/a/part", "/srv/home"].map(PathBuf::from).into();
