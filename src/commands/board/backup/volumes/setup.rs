@@ -1,7 +1,6 @@
 //! The part of `backup DIR` that turns the volumes' job on.
 
 use bramble_core::backup::Destination;
-use bramble_core::escape::shell_argument;
 use bramble_core::go::format_bytes;
 use bramble_core::host::free_bytes;
 use bramble_core::plural::counted;
@@ -12,10 +11,9 @@ use crate::board::model::k3s::Installation;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::saved::Saved;
-use crate::board::model::volumes::settings::VARIABLE;
 use crate::board::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use crate::board::model::volumes::tree::{MARKERS, Tree};
-use crate::board::model::volumes::{RESTORE, Volumes, claims, restic};
+use crate::board::model::volumes::{Volumes, claims, restic};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Plan, Result};
@@ -91,10 +89,9 @@ impl VolumeSetup {
                 }
                 plan.lines.extend(self.lack_of_space(repository));
                 if let Some(earlier) = &self.earlier {
-                    let variable = shell_argument(&format!("{VARIABLE}={}", earlier.label()));
                     plan.say(format!(
                         "The earlier copies stay where they are. To restore one, run: {}",
-                        RESTORE.replacen("sudo", &format!("sudo env {variable}"), 1)
+                        earlier.restore_command()
                     ));
                 }
             }

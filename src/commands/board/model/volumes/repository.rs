@@ -31,6 +31,7 @@ pub const PASSWORD_FILE: &str = "RESTIC_PASSWORD_FILE";
 pub const DIR_NAME: &str = "volumes";
 /// The directories in a repository.
 const PARTS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
+const BUCKET_KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
 /// A repository, which may not exist yet.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,6 +187,13 @@ impl Repository {
         }
     }
 
+    /// The command that restores from it, once it is no longer in use. The owner fills in a bucket's keys.
+    pub fn restore_command(&self) -> String {
+        let keys = if self.dir().is_none() { &BUCKET_KEYS[..] } else { &[] };
+        let keys = keys.iter().map(|name| (*name, "...".to_owned()));
+        restore_command_with([(VARIABLE, self.label())].into_iter().chain(keys))
+    }
+
     /// A value that differs for another URL or share, and for another repository on a disk. `None`
     /// if the disk has none. It touches no share.
     pub fn identity(&self) -> Option<String> {
@@ -280,15 +288,21 @@ pub fn restore_command(arguments: &[&str], member: Option<&str>) -> String {
     };
     let location = callers_location()
         .map(|location| if is_secret(&location) { "URL".into() } else { location });
-    let mut words = vec!["sudo".to_owned()];
-    words.extend(location.is_some().then(|| "env".to_owned()));
-    for (name, value) in [(VARIABLE, location), (PASSWORD_FILE, callers_password())] {
-        words.extend(value.map(|value| shell_argument(&format!("{name}={value}"))));
-    }
-    words.push(RESTORE.trim_prefix("sudo ").to_owned());
+    let variables = [(VARIABLE, location), (PASSWORD_FILE, callers_password())];
+    let variables = variables.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    let mut words = vec![restore_command_with(variables)];
     words.extend(arguments.iter().map(|word| shell_argument(word)));
     words.extend(member.map(|node| format!("--member {}", shell_argument(node))));
     words.join(" ")
+}
+
+/// The command that restores the volumes, with these `variables` in its environment.
+fn restore_command_with<'a>(variables: impl Iterator<Item = (&'a str, String)>) -> String {
+    let setting = |(name, value)| shell_argument(&format!("{name}={value}"));
+    match &Vec::from_iter(variables.map(setting))[..] {
+        [] => RESTORE.to_owned(),
+        settings => format!("sudo env {} {}", settings.join(" "), RESTORE.trim_prefix("sudo ")),
+    }
 }
 
 /// The destination of the service's backups, if the owner has chosen one.
@@ -322,6 +336,11 @@ mod tests {
         let Ok(Destination::Bucket(bucket)) = parsed else { panic!("{parsed:?}") };
         let repository = Repository::in_bucket(bucket.settings(), bucket.variables().unwrap());
         assert_eq!(repository.label(), "s3:https://nas:9000/backups/home/volumes");
+        assert_eq!(
+            repository.restore_command(),
+            "sudo env RESTIC_REPOSITORY=s3:https://nas:9000/backups/home/volumes AWS_ACCESS_KEY_ID=... \
+             AWS_SECRET_ACCESS_KEY=... bramble restore --volumes"
+        );
         let text = include_str!("../../../../../tests/compat/fixtures/volumes-repository-1.json");
         assert_eq!(bramble_core::json::to_string(&repository), text.trim_end());
         assert!(repository == serde_json::from_str(text).unwrap());
