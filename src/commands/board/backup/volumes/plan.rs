@@ -144,7 +144,9 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
             is_here && copy.quality == Quality::Complete && copy.run.sequence >= record.trusted_from
         };
         let is_awaited = awaits(&volume.name) && selection::newest(&fitting).is_some();
-        let expendable = if is_awaited { Vec::new() } else { retention::expendable(&fitting) };
+        let mut own = fitting.clone();
+        own.retain(|copy| selection::is_certain(copy, volume, place));
+        let expendable = if is_awaited { Vec::new() } else { retention::expendable(&own) };
         Save {
             volume: volume.clone(),
             parent: fitting.iter().find(is_trusted).map(|copy| copy.id.clone()),

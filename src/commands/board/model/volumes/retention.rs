@@ -29,7 +29,8 @@ pub fn expired<'a>(
     let mut staying =
         Vec::from_iter(copies.iter().filter(|copy| copy.quality == Quality::Unchecked));
     let of_known = known.values().map(|volume| (volume, selection::fitting(copies, volume, place)));
-    for (volume, group) in of_known {
+    for (volume, mut group) in of_known {
+        group.retain(|copy| selection::is_certain(copy, volume, place));
         ids.extend(group.iter().map(|copy| copy.id.as_str()));
         staying.extend(kept(&group));
         if is_awaited(&volume.name) {

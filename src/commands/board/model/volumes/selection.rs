@@ -18,10 +18,10 @@ use crate::terminal::{Result, failure};
 /// | Both have a PersistentVolume | The same one, or else the same claim and directory, unless it is a successor's |
 /// | One has none | The same directory, on the same board |
 ///
-/// The provisioner's names are unique, so a board's name does not matter for its volumes. Two boards
-/// can have different files under a name that the owner has chosen. Such a volume takes another
-/// board's copies only while it has none here. So does any volume if that board had no store, which
-/// would have told it that the volume has left.
+/// The provisioner's PersistentVolumes have unique names, so a board's name does not matter for their
+/// copies. Two clusters can have different files under any other name, even with the same claim and
+/// directory. Another board's such copies fit only while the volume has none here. The same holds if
+/// that board had no store, which would have told it that the volume has left.
 pub fn fitting<'a>(
     copies: &'a [SavedCopy],
     volume: &Volume,
@@ -40,7 +40,7 @@ pub fn fitting<'a>(
     };
     let mut fitting = Vec::from_iter(copies.iter().filter(fits));
     if let Some(last_own) = fitting.iter().copied().find(|copy| is_own(copy)) {
-        fitting.retain(|copy| is_own(copy) || volume.is_provisioned && !copy.is_assumed);
+        fitting.retain(|copy| is_certain(copy, volume, place));
         // Release 0.10.0 numbered each board's copies apart, so a higher number alone proves nothing.
         fitting.sort_by_key(|copy| !is_own(copy) && copy.time < last_own.time);
     }
@@ -53,6 +53,13 @@ pub fn fitting<'a>(
         fitting.extract_if(..last, |copy| copy.volume.persistent_volume.is_some()).for_each(drop);
     }
     fitting
+}
+
+/// Whether a fitting `copy` can be of no other volume than `volume`.
+pub fn is_certain(copy: &SavedCopy, volume: &Volume, place: &Volumes) -> bool {
+    let has_unique_name =
+        volume.is_provisioned && copy.volume.persistent_volume == volume.persistent_volume;
+    copy.board == place.node || has_unique_name && !copy.is_assumed
 }
 
 /// The one of a volume's `fitting` copies that a restore takes unasked.
@@ -206,6 +213,10 @@ pub mod tests {
         assert_eq!(ids(&[other(4, 40), own.clone()], &provisioned), "4 3");
         let leftover = SavedCopy { is_assumed: true, ..other(4, 40) };
         assert_eq!(ids(&[leftover, own.clone()], &provisioned), "3");
+        let mut of_other_cluster = other(4, 40);
+        of_other_cluster.volume.persistent_volume = Some("other".into());
+        assert_eq!(ids(&[of_other_cluster.clone(), own.clone()], &provisioned), "3");
+        assert_eq!(ids(&[own.clone(), of_other_cluster], &provisioned), "3");
         assert_eq!(ids(&[other(9, 9), own.clone()], &provisioned), "3 9");
         assert_eq!(ids(&[other(4, 40), own.clone()], &own.volume), "3");
         assert_eq!(ids(&[other(4, 40)], &own.volume), "4");
