@@ -49,7 +49,8 @@ pub struct Saved {
 /// The copies that this board has taken after the last one that its card knows. The card is then an
 /// old one, or has an old image, so its volumes await their files.
 pub struct Overtaken {
-    /// The volumes that have such a copy, and files here.
+    /// The volumes that have such a copy. A claimed one counts only if it has a directory here, because
+    /// the store tells whether it has been deleted since.
     pub names: BTreeSet<String>,
     sequence: i64,
 }
@@ -175,8 +176,11 @@ impl Overtaken {
                 && copy.run.sequence > known
                 && copy.quality != Quality::Awaited
         };
-        let names = copies.iter().filter(is_later).map(|copy| copy.volume.name.clone());
-        Some(Overtaken { names: names.filter(|name| volumes.has_files(name)).collect(), sequence })
+        let is_at_risk =
+            |volume: &&Volume| volume.claim.is_none() || volumes.dir.join(&volume.name).exists();
+        let saved = copies.iter().filter(is_later).map(|copy| &copy.volume);
+        let names = saved.filter(is_at_risk).map(|volume| volume.name.clone()).collect();
+        Some(Overtaken { names, sequence })
     }
 
     /// Makes the volumes await their files, once for these copies.
