@@ -367,6 +367,8 @@ fn system_interrupted_run_counts_no_copy_and_is_repeated_after_a_boot() {
 fn system_agent_gets_its_volumes_back_before_or_after_its_installation() {
     const AGENT: &str = "echo ExecStart=/root/k3s agent >/etc/systemd/system/k3s-agent.service";
     let Some(site) = Site::boot().filter(has_restic) else { return };
+    // The agent's own directory says nothing about the place of its volumes.
+    site.ok("mkdir -p /etc/rancher/k3s; echo data-dir: /srv/k3s >/etc/rancher/k3s/config.yaml");
     site.ok(&format!("{AGENT}; install -D k3s {PHOTO}; bramble backup /mnt/usb; {RUN}"));
     site.prints("bramble status", &["1 of 1 saved"]);
     for first in ["true", AGENT] {

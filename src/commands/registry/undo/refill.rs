@@ -10,9 +10,8 @@ use super::super::names::Name;
 use super::cluster::Cluster;
 use super::files::{FileStates, Files};
 use crate::board::machine::access;
-use crate::board::model::k3s::Installation;
-use crate::board::model::k3s::files::DEFAULT_SERVER_DIR;
 use crate::board::model::k3s::installation::host_name;
+use crate::board::model::k3s::{Installation, storage};
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::{self, Claim};
@@ -120,7 +119,7 @@ impl Refills {
             Ok(volumes) => volumes.clone().of_other_node(node),
             // Without k3s's settings, the default storage directory applies.
             Err(_) => {
-                let dir = Path::new(DEFAULT_SERVER_DIR).with_file_name("storage");
+                let dir = storage::default_volumes_dir();
                 Volumes { named_dir: dir.clone(), dir, ..Volumes::default() }.of_other_node(node)
             }
         };

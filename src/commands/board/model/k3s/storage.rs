@@ -7,11 +7,20 @@ use std::path::{Path, PathBuf};
 use bramble_core::pending_file::parent;
 
 use super::config::Settings;
+use super::files::DEFAULT_SERVER_DIR;
 use crate::board::machine::mounts::Mounts;
+
+/// The server's setting that moves the volumes of all nodes.
+pub const VOLUMES_SETTING: &str = "default-local-storage-path";
+
+/// The directory of the local volumes under k3s's default settings.
+pub fn default_volumes_dir() -> PathBuf {
+    Path::new(DEFAULT_SERVER_DIR).with_file_name("storage")
+}
 
 /// The directory of the local volumes, as the settings name it.
 pub fn volumes_dir(settings: &Settings) -> PathBuf {
-    let configured = settings.get("default-local-storage-path");
+    let configured = settings.get(VOLUMES_SETTING);
     configured
         .map_or(settings.server_dir().with_file_name("storage"), |path| path.value.as_str().into())
 }

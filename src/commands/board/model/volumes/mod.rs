@@ -46,7 +46,7 @@ use std::{fmt, fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::k3s::installation::host_name;
-use super::k3s::{Installation, K3sRecord, Settings, carried_files, storage};
+use super::k3s::{Installation, K3sRecord, Role, Settings, carried_files, storage};
 use super::service::Service;
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
@@ -145,7 +145,15 @@ impl Volumes {
         let own = backups.into_iter().chain([&*service.config.data_dir]);
         let mut excluded = Vec::from_iter(own.map(Path::to_owned));
         excluded.extend(Repository::unverified(service).iter().flat_map(Repository::own_dirs));
-        Ok(Volumes { hosts, excluded, ..Volumes::at(settings, record.as_ref()) })
+        let mut volumes = Volumes { hosts, excluded, ..Volumes::at(settings, record.as_ref()) };
+        // The server's settings place an agent's volumes. Its own `data-dir` matters only if they agree.
+        let is_server = record.is_some() || matches!(k3s.role, Role::Server(_));
+        let is_unused = !volumes.dir.exists() && volumes.check_is_mounted("").is_ok();
+        if !is_server && is_unused && settings.get(storage::VOLUMES_SETTING).is_none() {
+            volumes.named_dir = storage::default_volumes_dir();
+            volumes.dir = storage::resolve(&volumes.named_dir);
+        }
+        Ok(volumes)
     }
 
     /// The volumes of a k3s with these `settings`, whose earlier card has the `record`.
