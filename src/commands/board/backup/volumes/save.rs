@@ -191,7 +191,7 @@ impl Saver<'_> {
 
     fn back_up(&self, parent: Option<&str>, tree: &Tree) -> Result<Finished> {
         let copy = SavedCopy {
-            board: self.job.volumes.node.clone(),
+            board: self.job.volumes.full_name().to_owned(),
             volume: self.save.volume.clone(),
             quality: if self.save.is_awaited { Quality::Awaited } else { Quality::Incomplete },
             is_assumed: self.save.is_assumed,

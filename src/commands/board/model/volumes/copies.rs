@@ -3,7 +3,8 @@
 //! # Format 2
 //!
 //! A snapshot has one volume's directory as its path, and `bramble@NODE` as its host. Release 0.9.0
-//! would take one with the plain name of the node for a copy of all volumes, and expire it.
+//! would take one with the plain name of the node for a copy of all volumes, and expire it. The name
+//! has the suffix of k3s's `with-node-id`, if that is on.
 //!
 //! | Tag | Meaning |
 //! |---|---|
@@ -181,6 +182,13 @@ impl Catalog {
             boards: snapshots.iter().filter_map(Snapshot::board).map(str::to_owned).collect(),
             has_unreadable: false,
         };
+        // Release 0.10.0 labelled its copies without the node's id.
+        for copy in catalog.copies.iter_mut().filter(|copy| copy.board == volumes.full_name()) {
+            copy.board.clone_from(&volumes.node);
+        }
+        if catalog.boards.remove(volumes.full_name()) {
+            catalog.boards.insert(volumes.node.clone());
+        }
         let with_whole = |snapshot| Some((Snapshot::as_whole(snapshot, volumes)?, snapshot));
         let mut wholes = Vec::from_iter(snapshots.iter().filter_map(with_whole));
         wholes.sort_by_key(|(whole, _)| Reverse(whole.time));
@@ -477,6 +485,16 @@ mod tests {
                 copies(&[snapshot(1, host, paths, tags)]).first().map(|copy| copy.quality);
             assert_eq!(quality, expected, "{host} {paths:?} {tags:?}");
         }
+    }
+
+    #[test]
+    fn boards_with_one_host_name_are_told_apart_by_their_ids() {
+        let tags = [COMPLETE, "bramble-copy-2=1", "bramble-night=1", "bramble-name=a"];
+        let hosts = ["bramble@pi", "bramble@pi-aa", "bramble@pi-bb"];
+        let snapshots = hosts.map(|host| snapshot(1, host, &["/s/a"], &tags));
+        let volumes = Volumes { node_with_id: Some("pi-aa".into()), ..pi() };
+        let copies = Catalog::of(&snapshots, &volumes, &|_| None).copies;
+        assert_eq!(Vec::from_iter(copies.iter().map(|copy| &*copy.board)), ["pi", "pi", "pi-bb"]);
     }
 
     #[test]

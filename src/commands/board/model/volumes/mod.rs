@@ -181,6 +181,11 @@ impl Volumes {
         Volumes { node: node.to_lowercase(), node_with_id: None, hosts: Vec::new(), ..self }
     }
 
+    /// The name that labels new copies. Unlike `node`, no other board of the cluster has it.
+    pub fn full_name(&self) -> &str {
+        self.node_with_id.as_ref().unwrap_or(&self.node)
+    }
+
     /// The directory of the volume `name`, without links.
     pub fn path(&self, name: &str) -> PathBuf {
         storage::resolve(&self.dir.join(name))
