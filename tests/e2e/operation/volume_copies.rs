@@ -265,6 +265,25 @@ fn system_slow_linked_volume_keeps_its_disk_open_and_its_surviving_files() {
 }
 
 #[test]
+fn system_slow_disk_within_a_volume_is_neither_saved_as_empty_nor_taken_for_the_whole() {
+    let Some(site) = boot_claimed() else { return };
+    let mount =
+        format!("mkdir -p {DIR}/films /mnt/ssd/films; mount --bind /mnt/ssd/films {DIR}/films");
+    site.ok(&format!(
+        "{mount}; cp k3s {DIR}/films/film; {RUN}; bramble backup; umount {DIR}/films"
+    ));
+    for (file, line) in [
+        ("/etc/systemd/system/films.mount", format!("Where={DIR}/films")),
+        ("/etc/fstab", format!("LABEL=films {DIR}/films ext4 nofail")),
+    ] {
+        site.run(&format!("echo {line} >>{file}; {RUN}")).failure(1, "films is missing");
+        site.ok(&format!("sed -i /films/d {file}"));
+    }
+    wipe_card(&site, 1);
+    site.run(&format!("{mount}; bramble restore /mnt/usb --yes")).failure(1, "or incomplete");
+}
+
+#[test]
 fn system_slow_old_card_displaces_no_newer_copy() {
     const STATE: &str = "/var/lib/bramble-volumes";
     let Some(site) = boot_claimed() else { return };
@@ -273,7 +292,7 @@ fn system_slow_old_card_displaces_no_newer_copy() {
     ));
     let old_card = format!("cp k3s {PHOTO}; cp -a image/. {STATE}");
     site.run(&format!("{old_card}; bramble restore new.db --yes"))
-        .failure(1, "shop/data may be new or outdated");
+        .failure(1, "shop/data may be new, outdated");
     site.ok(&format!("{old_card}; rm /var/lib/bramble-remaining-1.volumes; {RUN}"));
     assert!(warns_of_volumes(&site));
     site.ok(&format!("rm -r {DIR}; {RESTORE}; grep newer {PHOTO}; {RUN}"));

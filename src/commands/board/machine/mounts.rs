@@ -1,7 +1,8 @@
 //! The mounted file systems, and those of `/etc/fstab`. Reading them touches no mount, so a dead
 //! share cannot block it.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use bramble_core::error::Fault;
 use bramble_core::host::Mount;
@@ -11,6 +12,8 @@ use crate::terminal::Result;
 
 /// Where disks are mounted. The unit lets the service write below them.
 pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
+/// The directory of the owner's units.
+const UNIT_DIR: &str = "/etc/systemd/system";
 
 /// A table of mounts, in the order of mounting.
 pub struct Mounts(pub Vec<Mount>);
@@ -25,6 +28,24 @@ impl Mounts {
     /// The mounts in `/etc/fstab`.
     pub fn configured() -> Result<Mounts> {
         Ok(Mounts::parse(&folder::read_if_exists("/etc/fstab")?.unwrap_or_default()))
+    }
+
+    /// The mount points of `/etc/fstab` and of the owner's mount units that have nothing mounted.
+    pub fn absent() -> Result<Vec<PathBuf>> {
+        let mut points =
+            Vec::from_iter(Mounts::configured()?.0.into_iter().map(|mount| mount.point));
+        for entry in fs::read_dir(UNIT_DIR).into_iter().flatten().flatten() {
+            if entry.path().extension().is_some_and(|kind| kind == "mount") {
+                let text = folder::read(entry.path()).unwrap_or_default();
+                let values = text.lines().filter_map(|line| line.trim().strip_prefix("Where="));
+                points.extend(values.map(|point| PathBuf::from(point.trim())));
+            }
+        }
+        let current = Mounts::current()?;
+        points.retain(|point| {
+            point.parent().is_some() && current.0.iter().all(|mount| mount.point != *point)
+        });
+        Ok(points)
     }
 
     /// Parses the format of fstab(5).

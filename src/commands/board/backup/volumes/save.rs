@@ -24,6 +24,7 @@ use walkdir::WalkDir;
 use super::Job;
 use super::plan::Save;
 use super::writers::{MAX_FREEZE, Writers};
+use crate::board::machine::mounts::Mounts;
 use crate::board::model::volumes::STAGING;
 use crate::board::model::volumes::copies::{Quality, Run, SavedCopy};
 use crate::board::model::volumes::restic::{self, Finished};
@@ -69,6 +70,11 @@ impl Job {
         let volume = &save.volume;
         self.volumes.check_is_mounted(&volume.name)?;
         let dir = self.volumes.path(&volume.name);
+        if let Some(point) = Mounts::absent()?.iter().find(|point| point.starts_with(&dir)) {
+            return Err(
+                failure(format!("its disk {} is missing", point.display())).hint("mount it")
+            );
+        }
         let mut excluded = self.volumes.excluded.clone();
         excluded.retain(|path| path.starts_with(&dir));
         excluded.push(dir.join(STAGING));

@@ -58,7 +58,7 @@ impl Awaited {
     pub fn begin(volumes: &Volumes, host: Option<String>, is_inherited: bool) -> Result<()> {
         let mut present =
             BTreeSet::from_iter(volumes.present(&VolumeSet::new()).unwrap_or_default().into_keys());
-        present.retain(|name| volumes.has_files(name));
+        present.retain(|name| volumes.has_survived(name));
         let _lock = folder::lock_records();
         let record = match Awaited::read() {
             Some(earlier) if !earlier.is_limited => Awaited {

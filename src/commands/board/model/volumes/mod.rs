@@ -44,6 +44,7 @@ use std::path::{Component, Path, PathBuf};
 use std::{fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
+use walkdir::WalkDir;
 
 use super::k3s::installation::host_name;
 use super::k3s::{Installation, K3sRecord, Role, Settings, carried_files, storage};
@@ -259,15 +260,24 @@ impl Volumes {
         has_files(&self.dir.join(name))
     }
 
+    /// Whether the volume `name` has files that can be all of its own. A disk that is mounted within it
+    /// may have outlived the rest.
+    pub fn has_survived(&self, name: &str) -> bool {
+        let path = self.path(name);
+        let is_within = |point: &PathBuf| point.starts_with(&path) && *point != path;
+        let has_inner_disk = Mounts::current()
+            .is_ok_and(|mounts| mounts.0.iter().any(|mount| is_within(&mount.point)));
+        let mut entries = WalkDir::new(&path).same_file_system(true).into_iter().flatten();
+        self.has_files(name)
+            && (!has_inner_disk || entries.any(|entry| !entry.file_type().is_dir()))
+    }
+
     /// Fails if the disk of the volume `name` is missing, which must not pass for an empty one. The
     /// empty name stands for the storage directory.
     pub fn check_is_mounted(&self, name: &str) -> Result<()> {
         let path = self.path(name);
-        let current = Mounts::current()?;
-        let configured = Mounts::configured()?;
-        let mut points = configured.above(&path).map(|mount| &*mount.point);
-        let unmounted =
-            points.find(|point| current.above(&path).all(|mount| mount.point != *point));
+        let absent = Mounts::absent()?;
+        let unmounted = absent.iter().map(PathBuf::as_path).find(|point| path.starts_with(point));
         // A slash at the end would hide a link.
         let named = PathBuf::from_iter(self.named_dir.join(name).components());
         let dangling = || named.ancestors().find(|dir| dir.is_symlink() && !dir.exists());

@@ -92,15 +92,15 @@ impl VolumeRestore {
         let saved = copies.iter().map(|copy| &copy.volume.name);
         let names = BTreeSet::from_iter(own.keys().chain(claimed.keys()).chain(saved).cloned());
         let select = |is_wanted: &dyn Fn(&str) -> bool| {
-            names.iter().filter(|name| is_wanted(name)).cloned().collect()
+            BTreeSet::from_iter(names.iter().filter(|name| is_wanted(name)).cloned())
         };
-        let with_files: BTreeSet<String> = select(&|name| volumes.has_files(name));
+        let with_files = select(&|name| volumes.has_files(name));
         let existing = select(&|name| volumes.dir.join(name).exists());
         let has_k3s = k3s.role != Role::Absent;
         let mut awaited = Awaited::read();
         if let (Some(awaited), false) = (&mut awaited, has_k3s) {
             // Their disk may have been mounted after the store's restore.
-            awaited.survivors.extend(with_files.iter().cloned());
+            awaited.survivors.extend(select(&|name| volumes.has_survived(name)));
         }
         let own_repository = if query.member.is_none() { restic.as_ref() } else { None };
         let overtaken = own_repository
@@ -359,7 +359,7 @@ impl VolumeRestore {
     fn in_doubt(&self) -> Option<CommandError> {
         let names = self.list(VolumeAction::KeepInDoubt)?;
         let cause = format!(
-            "k3s has run before the files were back, so those in {names} may be new or outdated ones"
+            "the files in {names} may be new, outdated or incomplete, as when k3s has run before they were back"
         );
         Some(failure(cause).remedy(format!(
             "To get the saved ones, stop the application, move its volume's directory away, and run `{}`. To keep the \
