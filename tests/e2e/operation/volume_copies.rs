@@ -227,9 +227,12 @@ fn system_restore_that_has_begun_keeps_its_copy_and_a_rewind_fills_too() {
     site.ok(&format!("{RUN}; rm {PHOTO}"));
     wrap_restic(&site, r#"case "$*" in *" restore "*) exit 1 ;; esac; exec $real "$@""#);
     site.run(RESTORE).failure(1, "cannot restore shop/data");
+    let on_agent = persistent_volume("other", "/srv/other", "agent1");
+    site.ok(&format!("bramble put /registry/persistentvolumes/other '{on_agent}'"));
     site.ok(&format!("rm /run/bin/restic; {RUN}; bramble snapshot save before.db"));
     site.ok(&format!("bramble del /registry/persistentvolumes/data; rm -r {DIR}"));
-    site.ok(&format!("bramble restore before.db --yes; cmp k3s {PHOTO}"));
+    site.prints("bramble restore before.db --yes", &["may lack its files on agent1"]);
+    site.ok(&format!("cmp k3s {PHOTO}"));
     site.ok(&format!("systemctl stop bramble; rm -r {DIR}; {RESTORE}; cmp k3s {PHOTO}"));
     site.ok("test ! -e /var/lib/bramble-remaining-1.volumes");
 }

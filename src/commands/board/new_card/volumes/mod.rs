@@ -22,7 +22,7 @@ use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::{Repository, restore_command};
 use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::{Overtaken, Saved, carried_digest};
-use crate::board::model::volumes::{PASSWORD, VolumeSet, Volumes, claims, selection};
+use crate::board::model::volumes::{PASSWORD, RESTORE, VolumeSet, Volumes, claims, selection};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Plan, Result, failure};
@@ -424,6 +424,7 @@ pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
     let have_files = || -> Result<bool> {
         let volumes = Volumes::of(&Installation::read()?, &service)?;
         let claims = read_claims(&service)?;
+        name_other_nodes(&claims, &volumes);
         let have_files = volumes.claimed(&claims).keys().all(|name| volumes.has_files(name));
         Ok(have_files && claims::check_are_readable(&claims).is_ok())
     };
@@ -440,6 +441,18 @@ pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
     };
     restore.describe().print();
     restore.run(agreement)
+}
+
+/// A restore may have brought back claims whose directories only other boards can see.
+fn name_other_nodes(claims: &[Claim], volumes: &Volumes) {
+    let elsewhere = claims.iter().filter(|claim| claim.is_provisioned && !claim.may_be_on(volumes));
+    let nodes = BTreeSet::from_iter(elsewhere.flat_map(|claim| &claim.nodes).map(String::as_str));
+    if !nodes.is_empty() {
+        println_escaped!(
+            "A deleted claim that is back may lack its files on {}. To fill or name those, run there: {RESTORE}",
+            Vec::from_iter(nodes).join(" or ")
+        );
+    }
 }
 
 /// Makes a new card's command fail if claimed volumes are missing that have no backup.
