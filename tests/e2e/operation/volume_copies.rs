@@ -300,6 +300,14 @@ fn system_slow_old_card_displaces_no_newer_copy() {
     assert!(warns_of_volumes(&site));
     site.ok(&format!("rm -r {DIR}; {RESTORE}; grep newer {PHOTO}; {RUN}"));
     assert!(!warns_of_volumes(&site));
+
+    // This image was taken during a run, while the volume was empty, and before the disk was replaced.
+    site.ok(&format!(
+        "rm -r image; cp -a {STATE} image; touch image/running; rm -r /mnt/usb/volumes; {RUN}"
+    ));
+    site.ok(&format!("rm {PHOTO}; cp -a image/. {STATE}; {RUN}"));
+    assert!(warns_of_volumes(&site));
+    site.ok(&format!("{RESTORE}; grep newer {PHOTO}"));
 }
 
 /// A cgroup that only this test uses.

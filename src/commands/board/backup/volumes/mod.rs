@@ -163,6 +163,7 @@ impl Job {
             knows_claims,
             awaited: Awaited::read(),
             copies: catalog.copies,
+            known_sequence: Saved::read(&self.volumes).and_then(|saved| saved.sequence),
             today: TimeZone::system().to_datetime(now).date(),
             last: record.unwrap_or_default(),
             repository: self.restic.repository.identity(),
@@ -178,7 +179,7 @@ impl Job {
             folder::write_private(VOLUMES_JOB, &bramble_core::json::to_string(record))
         };
         write(&record)?;
-        let _running = saved::begin_run()?;
+        let _running = saved::begin_run(&self.volumes, run.sequence)?;
         let mut errors = Vec::new();
         // After a repair, `restic check` fails anyway, so it cannot tell of a pack that goes missing.
         if let Some(dir) = self.restic.repository.dir()

@@ -37,6 +37,8 @@ pub struct NightFacts {
     pub awaited: Option<Awaited>,
     /// From the newest.
     pub copies: Vec<SavedCopy>,
+    /// The last sequence number that this card knows, which may be of another repository.
+    pub known_sequence: Option<i64>,
     pub today: Date,
     pub last: JobRecord,
     /// The repository's identity.
@@ -109,7 +111,7 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
         JobRecord { repaired_in: newest.repaired_in, ..JobRecord::default() }
     };
     let run = Run {
-        sequence: last_sequence + 1,
+        sequence: last_sequence.max(facts.known_sequence.unwrap_or_default()) + 1,
         night: last_night + i64::from(!is_extra),
         repaired_in: last.repaired_in,
     };

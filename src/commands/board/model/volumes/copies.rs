@@ -12,7 +12,7 @@
 //! | `bramble-volumes` | It takes that tag's place if restic has read everything, and no file has changed meanwhile |
 //! | `bramble-in-use` | It takes that place if files have changed during every attempt |
 //! | `bramble-awaits=PATH` | Beside the first tag: the volume awaited its files, so these are not its own |
-//! | `bramble-copy-2=NUMBER` | The sequence number. All copies of one run have the same, which is higher than that of any earlier copy of the board or its volumes |
+//! | `bramble-copy-2=NUMBER` | The sequence number. All copies of one run have the same, which is higher than that of any earlier copy of the board or its volumes, also in its earlier repositories |
 //! | `bramble-night=NUMBER` | Counts the runs that were the first of their date |
 //! | `bramble-repaired=NUMBER` | The night of the repository's last repair, for as long as earlier copies lack what that has dropped |
 //! | `bramble-name=PATH` | The directory, relative to the storage directory if it is below that |

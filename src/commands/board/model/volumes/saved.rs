@@ -41,7 +41,7 @@ pub struct Saved {
     pub is_damaged: bool,
     /// The [`carried_digest`] with which a backup has succeeded, or else empty. Format 1 has none.
     pub carried: Option<String>,
-    /// The highest sequence number of this board's copies that this card has seen.
+    /// The highest sequence number of this board's copies that this card has seen or begun, in any repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sequence: Option<i64>,
 }
@@ -96,8 +96,7 @@ impl Saved {
         };
         let _lock = folder::lock_records();
         // The job may have ended since a restore has listed the copies.
-        let earlier = Saved::read(volumes).filter(|earlier| earlier.repository == saved.repository);
-        saved.sequence = sequence.max(earlier.and_then(|earlier| earlier.sequence));
+        saved.sequence = sequence.max(Saved::read(volumes).and_then(|earlier| earlier.sequence));
         saved.write()
     }
 
@@ -164,22 +163,22 @@ impl Overtaken {
         volumes: &Volumes,
         repository: &Repository,
     ) -> Option<Overtaken> {
-        if Path::new(VOLUMES_RUNNING).exists() {
-            return None;
-        }
-        let known = Saved::read(volumes)
-            .filter(|saved| saved.repository == repository.identity())?
-            .sequence?;
+        let saved = Saved::read(volumes)?;
+        let known = saved.sequence?;
         let sequence = last_sequence(copies, volumes).filter(|last| *last > known)?;
+        // Release 0.10.0 numbered each repository's copies apart, so there the dates must agree too.
+        let is_same_repository = saved.repository == repository.identity();
+        let last_time = saved.copies.iter().map(|copy| copy.time).max();
         let is_later = |copy: &&SavedCopy| {
             copy.board == volumes.node
                 && copy.run.sequence > known
                 && copy.quality != Quality::Awaited
+                && (is_same_repository || Some(copy.time) > last_time)
         };
         let is_at_risk =
             |volume: &&Volume| volume.claim.is_none() || volumes.dir.join(&volume.name).exists();
-        let saved = copies.iter().filter(is_later).map(|copy| &copy.volume);
-        let names = saved.filter(is_at_risk).map(|volume| volume.name.clone()).collect();
+        let later = copies.iter().filter(is_later).map(|copy| &copy.volume);
+        let names = later.filter(is_at_risk).map(|volume| volume.name.clone()).collect();
         Some(Overtaken { names, sequence })
     }
 
@@ -215,8 +214,10 @@ fn boot() -> String {
     format!("{:x}", OsDisk.boot_id().unwrap_or_default())
 }
 
-/// Records that a run begins to take snapshots. It counts as running until the result is dropped.
-pub fn begin_run() -> Result<File> {
+/// Records that a run begins to take snapshots with this `sequence` number. It counts as running until
+/// the result is dropped.
+pub fn begin_run(volumes: &Volumes, sequence: i64) -> Result<File> {
+    Saved::update(volumes, |saved| saved.sequence = Some(sequence))?;
     let _lock = folder::lock_records();
     folder::write(VOLUMES_RUNNING, &boot())?;
     let locked = File::open(VOLUMES_RUNNING).and_then(|file| file.lock().map(|()| file));
