@@ -134,10 +134,12 @@ pub fn decide(facts: &NightFacts, place: &Volumes) -> NightPlan {
         ..last
     };
     let awaits = |name: &str| Awaited::includes(facts.awaited.as_ref(), name);
-    // An agent has no PersistentVolumes, whose absence would tell a restore that a volume is deleted.
+    // A restore without the store, or on an agent, has no PersistentVolumes that would tell it this.
     let remaining = selection::remaining(&facts.copies, &known, place);
     let vanished = remaining.iter().map(|group| &group[0].volume);
-    let deleted = vanished.filter(|volume| volume.claim.is_none() && !awaits(&volume.name));
+    let is_unclaimed = |volume: &&Volume| volume.claim.is_none() || facts.knows_claims;
+    let is_gone = |volume: &&Volume| !awaits(&volume.name) && !known.contains_key(&volume.name);
+    let deleted = vanished.filter(is_unclaimed).filter(is_gone);
     let deleted = Vec::from_iter(deleted.map(|volume| volume.name.clone()));
     let save = |volume: &Volume| {
         let fitting = selection::fitting(&facts.copies, volume, place);
@@ -256,6 +258,10 @@ mod tests {
             path: "/old".into(),
             ..copy(8, 3, None)
         });
+        assert_eq!(decide(&facts).saves[0].deleted, ["old"]);
+        facts.copies[1].volume.claim = Some("shop/old".into());
+        assert!(decide(&facts).saves[0].deleted.is_empty());
+        facts.knows_claims = true;
         assert_eq!(decide(&facts).saves[0].deleted, ["old"]);
         facts.awaited = Some(Awaited::default());
         assert!(decide(&facts).saves[0].deleted.is_empty());

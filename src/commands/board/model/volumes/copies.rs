@@ -21,7 +21,7 @@
 //! | `bramble-bytes=NUMBER` | The space that the files took |
 //! | `bramble-sparse=PATH` | One for each file with large holes |
 //! | `bramble-left-out=PATH` | One for each directory that was left out. The empty path is the volume |
-//! | `bramble-deleted=PATH` | One for each volume without a claim that has copies, but that the run has seen to be gone |
+//! | `bramble-deleted=PATH` | One for each volume that has copies, but that the run has seen to be gone |
 //!
 //! A value has `%`, commas and white space percent-encoded.
 //!
@@ -108,7 +108,7 @@ pub struct SavedCopy {
     pub sparse_files: Vec<String>,
     /// The relative paths of the directories that the owner has left out.
     pub left_out: Vec<String>,
-    /// The names of the volumes without a claim that had been deleted before its run.
+    /// The names of the volumes that had been deleted before its run.
     #[serde(skip)]
     pub deleted: Vec<String>,
 }

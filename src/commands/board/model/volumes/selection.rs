@@ -3,7 +3,7 @@
 //!
 //! Every list of copies here begins with the newest, by their sequence numbers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_core::backup::At;
 
@@ -98,15 +98,23 @@ pub fn remaining<'a>(
     groups
 }
 
-/// The volumes that had a claim when they were last saved. They stand in for a store that is off.
+/// Whether a later run of its board has seen that the volume of `copy` is gone.
+pub fn is_deleted(copies: &[SavedCopy], copy: &SavedCopy) -> bool {
+    let is_later =
+        |other: &&SavedCopy| other.board == copy.board && other.run.sequence > copy.run.sequence;
+    copies.iter().filter(is_later).any(|later| later.deleted.contains(&copy.volume.name))
+}
+
+/// The volumes that had a claim when they were last saved, and are not known to be deleted. They stand
+/// in for a store that is off.
 pub fn last_claimed(copies: &[SavedCopy], place: &Volumes) -> VolumeSet {
     let own = copies.iter().rev().filter(|copy| copy.board == place.node);
-    let mut last = VolumeSet::new();
+    let mut last = BTreeMap::new();
     for copy in own {
-        last.insert(copy.volume.name.clone(), copy.volume.clone());
+        last.insert(&copy.volume.name, copy);
     }
-    last.retain(|_, volume| volume.claim.is_some());
-    last
+    last.retain(|_, copy| copy.volume.claim.is_some() && !is_deleted(copies, copy));
+    last.into_iter().map(|(name, copy)| (name.clone(), copy.volume.clone())).collect()
 }
 
 /// The copy that the owner names. A number is exact, and may be that of one of the claim's `others`.
@@ -221,6 +229,18 @@ pub mod tests {
         assert_eq!(ids(&[other(4, 40), own.clone()], &own.volume), "3");
         assert_eq!(ids(&[other(4, 40)], &own.volume), "4");
         assert_eq!(ids(&[other(4, 40)], &Volume::unclaimed("a")), "");
+    }
+
+    #[test]
+    fn deleted_claim_does_not_stand_in_for_the_store() {
+        let mut copies = [copy(2, 2, Some("kept")), copy(1, 1, Some("old"))];
+        copies[0].volume.name = "kept".into();
+        assert_eq!(last_claimed(&copies, &Volumes::default()).len(), 2);
+        copies[0].deleted = vec!["a".into()];
+        assert_eq!(
+            Vec::from_iter(last_claimed(&copies, &Volumes::default()).into_keys()),
+            ["kept"]
+        );
     }
 
     #[test]

@@ -140,12 +140,7 @@ fn all(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
     let mut steps = Vec::new();
     for group in selection::remaining(&facts.copies, &wanted, &facts.place) {
         let volume = &group[0].volume;
-        let tells_of_deletion = |later: &SavedCopy| {
-            let is_later =
-                later.board == facts.place.node && later.run.sequence > group[0].run.sequence;
-            is_later && later.deleted.contains(&volume.name)
-        };
-        if volume.claim.is_none() && !facts.copies.iter().any(tells_of_deletion) {
+        if volume.claim.is_none() && !selection::is_deleted(&facts.copies, group[0]) {
             wanted.entry(volume.name.clone()).or_insert_with(|| volume.clone());
         } else if wanted.contains_key(&volume.name) || !facts.existing.contains(&volume.name) {
             let step = step(facts, volume)?;
