@@ -196,6 +196,11 @@ impl Saver<'_> {
     }
 
     fn back_up(&self, parent: Option<&str>, tree: &Tree) -> Result<Finished> {
+        let mut left_out = tree.left_out.clone();
+        if left_out.len() > MAX_LEFT_OUT {
+            let rest = left_out.drain(MAX_LEFT_OUT - 1..).count();
+            left_out.push(format!("a further set of {rest} directories"));
+        }
         let copy = SavedCopy {
             board: self.job.volumes.full_name().to_owned(),
             volume: self.save.volume.clone(),
@@ -205,7 +210,7 @@ impl Saver<'_> {
             run: self.run,
             bytes: Some(tree.bytes),
             sparse_files: tree.sparse_files.clone(),
-            left_out: tree.left_out.iter().take(MAX_LEFT_OUT).cloned().collect(),
+            left_out,
             ..SavedCopy::default()
         };
         let mut command = self.job.restic.command(&["backup", "--json", "--quiet"]);

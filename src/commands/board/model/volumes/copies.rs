@@ -20,7 +20,7 @@
 //! | `bramble-assumed` | The store did not confirm those two, so the volume may have moved to another board |
 //! | `bramble-bytes=NUMBER` | The space that the files took |
 //! | `bramble-sparse=PATH` | One for each file with large holes |
-//! | `bramble-left-out=PATH` | One for each directory that was left out. The empty path is the volume |
+//! | `bramble-left-out=PATH` | One for each directory that was left out. The empty path is the volume. The twentieth counts the rest, if there are more |
 //! | `bramble-deleted=PATH` | One for each volume that has copies, but that the run has seen to be gone |
 //!
 //! A value has `%`, commas and white space percent-encoded.
