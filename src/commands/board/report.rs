@@ -74,7 +74,11 @@ impl Assessment {
                     )),
                     Err(_) => {}
                 }
-                report.findings.extend(timer::check(report.volumes.as_ref(), &service));
+                report.findings.extend(timer::check(
+                    report.volumes.as_ref(),
+                    &service,
+                    k3s.role != Role::Absent,
+                ));
             }
             if let Some(finding) = unrestored_backup(facts, &service) {
                 // Without an argument, that command would not search the disk.

@@ -363,9 +363,42 @@ fn system_interrupted_run_counts_no_copy_and_is_repeated_after_a_boot() {
     ));
 }
 
+const AGENT: &str = "echo ExecStart=/root/k3s agent >/etc/systemd/system/k3s-agent.service";
+
+#[test]
+fn system_slow_agent_gets_its_last_files_or_a_warning_after_any_mishap() {
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    site.ok(&format!("{AGENT}; install -D k3s {PHOTO}; bramble backup /mnt/usb; {RUN}"));
+
+    // k3s's uninstaller takes the password along.
+    site.ok("rm -r /etc/rancher/k3s /var/lib/rancher/k3s");
+    assert!(site.run(STATUS).text().contains("restic-password is gone"));
+    site.ok(&format!("bramble restore /mnt/usb --yes; cmp k3s {PHOTO}; test -s {PASSWORD}"));
+
+    wipe_card(&site, 1);
+    site.run(&format!("{AGENT}; install -D /dev/null {PHOTO}; bramble restore /mnt/usb --yes"))
+        .failure(1, "may be new, outdated or incomplete");
+    site.ok(&format!("rm {PHOTO}; {RESTORE}; cmp k3s {PHOTO}"));
+
+    // The last card's copies are the newest, although this one has the name of earlier ones.
+    let renamed = "unshare -u sh -c 'hostname board; exec \"$@\"' sh";
+    site.ok(&format!("echo newer >{PHOTO}; {renamed} {RUN}; bramble backup"));
+    wipe_card(&site, 1);
+    site.ok(&format!("bramble restore /mnt/usb --yes; grep newer {PHOTO}"));
+    assert!(!warns_of_volumes(&site));
+}
+
+#[test]
+fn system_slow_rehearsal_gets_the_volumes_and_saves_none() {
+    let Some(site) = boot() else { return };
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
+    wipe_card(&site, 1);
+    site.prints("bramble restore /mnt/usb --no-resume --yes", &[RESTORE]);
+    site.ok(&format!("{RESTORE}; cmp k3s {PHOTO}; test ! -L {WANTS}/bramble-volumes.timer"));
+}
+
 #[test]
 fn system_agent_gets_its_volumes_back_before_or_after_its_installation() {
-    const AGENT: &str = "echo ExecStart=/root/k3s agent >/etc/systemd/system/k3s-agent.service";
     let Some(site) = Site::boot().filter(has_restic) else { return };
     // The agent's own directory says nothing about the place of its volumes.
     site.ok("mkdir -p /etc/rancher/k3s; echo data-dir: /srv/k3s >/etc/rancher/k3s/config.yaml");

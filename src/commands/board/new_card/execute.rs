@@ -13,7 +13,7 @@ use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::model::backups::change::Change;
 use crate::board::model::description::{KUBEADM_PKI, variables};
 use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
-use crate::board::model::k3s::{Installation, K3sRecord, carried_files, installer, node};
+use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files, installer, node};
 use crate::board::model::service::encryption::{self, KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
 use crate::board::model::service::{Restart, Service};
 use crate::board::model::volumes::awaited::Awaited;
@@ -76,12 +76,20 @@ impl Card {
             }
             CardStep::AwaitVolumes => {
                 let description = &self.facts.server.description;
-                let settings = description
-                    .settings()
-                    .map_or_else(|| Installation::read().map(|k3s| k3s.settings), Ok)?;
-                let host = description.k3s.as_ref().and_then(|record| record.host_name.clone());
-                let volumes = Volumes::at(&settings, None);
-                Awaited::begin(&volumes, host, description.service.awaits_volumes)?;
+                let k3s = Installation::read();
+                let is_agent = k3s.as_ref().is_ok_and(|k3s| k3s.role == Role::Agent);
+                let volumes = match description.settings() {
+                    Some(settings) => Volumes::at(&settings, None),
+                    None => Volumes::of(&k3s?, service)?,
+                };
+                // An agent's backup has no record of k3s, but its member has the host's name.
+                let host = match &description.k3s {
+                    Some(record) => record.host_name.clone(),
+                    None => {
+                        self.facts.backups.earlier.members.last().map(|name| name.to_lowercase())
+                    }
+                };
+                Awaited::begin(&volumes, host, description.service.awaits_volumes, is_agent)?;
             }
             CardStep::FillVolumes | CardStep::RefillVolumes => {
                 let is_new_card = matches!(step, CardStep::FillVolumes);

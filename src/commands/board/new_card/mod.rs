@@ -26,7 +26,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 mod text;
-mod volumes;
+pub mod volumes;
 
 use bramble_core::backup::Destination;
 

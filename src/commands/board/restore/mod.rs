@@ -47,11 +47,12 @@ use super::model::k3s::carried_files;
 use super::model::service::Service;
 use super::model::service::encryption::Encryption;
 use super::model::volumes::awaited::Awaited;
+use super::model::volumes::repository::Repository;
 use super::model::volumes::restic;
 use super::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase, VolumeRestore};
 use super::operation::{self, Invocation, Kind, Operation, pending};
-use super::{follow, report};
+use super::{follow, new_card, report};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 use candidate::Candidate;
@@ -85,9 +86,13 @@ pub fn volumes(query: VolumeQuery, no_resume: bool, invocation: &Invocation) -> 
 
 fn restore_volumes(query: VolumeQuery, resumes: bool, operation: &Operation) -> Result<()> {
     let is_plain = query.is_plain();
-    let restore = VolumeRestore::plan(&Service::inspect()?, query)?;
+    let service = Service::inspect()?;
+    if !new_card::volumes::put_back_password(&service, operation)? {
+        return Ok(());
+    }
+    let restore = VolumeRestore::plan(&service, query)?;
     let mut plan = restore.describe();
-    let resumes = resumes && is_plain && restore.has_repository() && Choice::read() == Choice::Open;
+    let resumes = resumes && is_plain && restore.may_resume() && Choice::read() == Choice::Open;
     if resumes {
         plan.say(format!("Their nightly backup resumes. {FREEZE_NOTICE}"));
     }
@@ -195,7 +200,10 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let Some(mut candidate) = made? else {
         report::print_problem();
         let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
-        return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
+        if ends_interrupted_run {
+            return keep_present(service, operation);
+        }
+        return new_card::volumes::fill_alone(service, operation);
     };
     if is_search {
         candidate = newer_copy::prefer(candidate, &listed, &present, request, service, reader)?;
@@ -224,6 +232,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     if let Some(error) = unreadable {
         agreement.leave_undone(error);
     }
+    record_rehearsal(request, &source)?;
     // The state may have brought settings along.
     opened.reread()?;
     replace::start(&opened, request, &|phase| card.run(phase, &opened, agreement))
@@ -262,7 +271,18 @@ fn start_restored(
     let run = |phase| card.run(phase, service, agreement);
     run(Phase::Files)?;
     run(Phase::Store)?;
+    record_rehearsal(request, source)?;
     replace::start(service, request, &run)
+}
+
+/// Tells a later `restore --volumes` whether this is a rehearsal, and where its repository is.
+fn record_rehearsal(request: &RestoreArgs, source: &Source) -> Result<()> {
+    let repository =
+        if request.no_resume { Repository::beside(source.destination()).ok() } else { None };
+    Awaited::update(|record| {
+        record.is_rehearsal = request.no_resume;
+        record.repository = repository;
+    })
 }
 
 /// Ends an interrupted restore with the store that is in place.

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{RESTORE, VolumeSet, Volumes, restic};
+use super::repository::Repository;
+use super::{RESTORE, VolumeSet, Volumes, restic, shares_file_system};
 use crate::board::machine::folder;
-use crate::board::machine::paths::REMAINING;
+use crate::board::machine::paths::{REMAINING, VOLUMES_JOB};
 use crate::terminal::Result;
 
 /// On a new card, every volume that has a copy is awaited, apart from those that are named here.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Awaited {
     /// The host name of the last card.
@@ -31,6 +32,12 @@ pub struct Awaited {
     /// Whether this is no new card, so that only those are awaited.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_limited: bool,
+    /// Whether the store was restored with `--no-resume`, so that this card must save nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rehearsal: bool,
+    /// The repository beside that restore's backups, which the service's settings do not lead to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Repository>,
 }
 
 /// The command that brings the files back, after any that it needs first.
@@ -55,10 +62,21 @@ impl Awaited {
 
     /// Writes the record for a card whose volumes are as they are now. If there is an earlier one,
     /// k3s may have written files since.
-    pub fn begin(volumes: &Volumes, host: Option<String>, is_inherited: bool) -> Result<()> {
+    pub fn begin(
+        volumes: &Volumes,
+        host: Option<String>,
+        is_inherited: bool,
+        is_agent: bool,
+    ) -> Result<()> {
         let mut present =
             BTreeSet::from_iter(volumes.present(&VolumeSet::new()).unwrap_or_default().into_keys());
-        present.retain(|name| volumes.has_survived(name));
+        // An agent gets its Pods back without a restore. They have filled whatever is on a new card itself.
+        let is_fresh = |name: &str| {
+            is_agent
+                && !Path::new(VOLUMES_JOB).exists()
+                && shares_file_system(&volumes.path(name), &Awaited::path())
+        };
+        present.retain(|name| volumes.has_survived(name) && !is_fresh(name));
         let _lock = folder::lock_records();
         let record = match Awaited::read() {
             Some(earlier) if !earlier.is_limited => Awaited {

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::PASSWORD;
+use super::awaited::Awaited;
 use super::repository::{
     READ_CAPABILITIES, RESTORE_CAPABILITIES, Repository, as_user, callers_password,
 };
@@ -117,7 +118,8 @@ impl Restic {
             None if Path::new(PASSWORD).exists() => PASSWORD.into(),
             None => return Ok(None),
         };
-        Ok(Some(Restic { password, ..Restic::new(Repository::of(service)?)? }))
+        let rehearsed = |error| Awaited::read().and_then(|record| record.repository).ok_or(error);
+        Ok(Some(Restic { password, ..Restic::new(Repository::of(service).or_else(rehearsed)?)? }))
     }
 
     /// One of restic's commands, with its first `arguments`.

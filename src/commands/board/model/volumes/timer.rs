@@ -13,12 +13,12 @@ use bramble_core::server::{UnsavedReason, VolumeReport};
 use bramble_core::time_text::span;
 
 use super::repository::Repository;
-use super::restic;
 use super::saved::{self, has_run_failed, is_failure, result_path};
+use super::{PASSWORD, RESTORE, restic};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{VOLUMES_CHOSEN, VOLUMES_STATE, VOLUMES_TIMER};
-use crate::board::model::k3s::state;
+use crate::board::model::k3s::{carried_files, state};
 use crate::board::model::service::{Service, Unit, enable_timer, start_job};
 use crate::terminal::Result;
 
@@ -78,7 +78,7 @@ pub fn resume_run() -> Result<()> {
 }
 
 /// The warning if volumes lack a current copy, although the owner has chosen a place for backups.
-pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding> {
+pub fn check(report: Option<&VolumeReport>, service: &Service, has_k3s: bool) -> Option<Finding> {
     let has = |reason| report.iter().flat_map(|all| &all.unsaved).any(|one| one.reason == reason);
     let finding = |message, command| Some(state::finding("volume-backup", message, command));
     let start = format!("sudo systemctl start {UNIT}");
@@ -100,6 +100,15 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
         }
         Choice::Open | Choice::Declined => return None,
         Choice::On => {}
+    }
+    if has_k3s
+        && !Path::new(PASSWORD).exists()
+        && carried_files(service).find(Path::new(PASSWORD)).is_some()
+    {
+        let message = format!(
+            "{PASSWORD} is gone, as after k3s's uninstaller: put it back, with any missing volumes."
+        );
+        return finding(message, RESTORE);
     }
     // The store's backups then fail too, and their finding has the cause.
     let lacks_disk =

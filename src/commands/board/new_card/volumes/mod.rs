@@ -22,10 +22,12 @@ use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::{Repository, restore_command};
 use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::{Overtaken, Saved, carried_digest};
-use crate::board::model::volumes::{PASSWORD, RESTORE, VolumeSet, Volumes, claims, selection};
-use crate::board::operation::Agreement;
+use crate::board::model::volumes::{
+    PASSWORD, RESTORE, SETTINGS, VolumeSet, Volumes, claims, selection,
+};
+use crate::board::operation::{Agreement, Operation};
 use crate::terminal::progress::with_elapsed;
-use crate::terminal::{CommandError, Plan, Result, failure};
+use crate::terminal::{CommandError, Plan, Question, Result, failure};
 use plan::{VolumeAction, VolumeFacts, VolumeStep};
 
 pub use plan::VolumeQuery;
@@ -39,6 +41,8 @@ pub struct VolumeRestore {
     part: PathBuf,
     steps: Vec<VolumeStep>,
     has_k3s: bool,
+    /// Whether it is for all volumes of this board, so that none awaits its files afterwards.
+    is_of_all: bool,
     overtaken: Option<Overtaken>,
     /// The consequences of a missing disk or link, or of a damaged snapshot, as clauses.
     risks: Vec<String>,
@@ -49,7 +53,7 @@ pub struct VolumeRestore {
 impl VolumeRestore {
     /// Reads the repository and the volumes, and changes nothing. Fails at the wrong moment, and on
     /// the wrong board.
-    pub fn plan(service: &Service, query: VolumeQuery) -> Result<VolumeRestore> {
+    pub fn plan(service: &Service, mut query: VolumeQuery) -> Result<VolumeRestore> {
         let part = plan::part(query.path.as_deref().unwrap_or_default())?;
         let k3s = Installation::read()?;
         let own = Volumes::of(&k3s, service)?;
@@ -58,13 +62,24 @@ impl VolumeRestore {
         // After `k3s leave`, the store stays off.
         let is_running = service.found.is_running();
         let mut claims = if is_running { read_claims(service)? } else { Vec::new() };
-        let volumes = query.member.iter().fold(own.clone(), |own, node| own.of_other_node(node));
+        let mut volumes =
+            query.member.iter().fold(own.clone(), |own, node| own.of_other_node(node));
         let mut claimed = volumes.claimed(&claims);
         let read = |restic| {
             with_elapsed("Reading the repository", || Catalog::read(restic, &volumes, &claimed))
         };
         let Catalog { mut copies, boards, has_unreadable } =
             restic.as_ref().map(read).transpose()?.unwrap_or_default();
+        let record = K3sRecord::find(&carried_files(service));
+        let mut awaited = Awaited::read();
+        // An agent's new card may have another name than its last one, whose copies are the newest.
+        let former = awaited.as_ref().and_then(|awaited| awaited.host.as_ref());
+        let former = former.filter(|host| **host != volumes.node && boards.contains(*host));
+        let is_of_all = query.name.is_none() && query.member.is_none() && !query.is_refill;
+        if let (Some(host), None, None) = (former, &record, &query.member) {
+            query.member = Some(host.clone());
+            volumes = volumes.of_other_node(host);
+        }
         copies.retain(|copy| query.member.is_none() || copy.board == volumes.node);
         if let Some((name, restic)) = query.name.as_deref().zip(restic.as_ref())
             && volumes.is_volume(name)
@@ -97,7 +112,6 @@ impl VolumeRestore {
         let with_files = select(&|name| volumes.has_files(name));
         let existing = select(&|name| volumes.dir.join(name).exists());
         let has_k3s = k3s.role != Role::Absent;
-        let mut awaited = Awaited::read();
         if let (Some(awaited), false) = (&mut awaited, has_k3s) {
             // Their disk may have been mounted after the store's restore.
             awaited.survivors.extend(select(&|name| volumes.has_survived(name)));
@@ -120,7 +134,6 @@ impl VolumeRestore {
         let has_copy = steps.iter().any(|step| step.refill.is_some() || !step.further.is_empty());
         let has_lost = steps.iter().any(|step| step.action == VolumeAction::Lost);
         let is_unused = restic.is_some() && boards.iter().all(|board| *board == facts.place.node);
-        let record = K3sRecord::find(&carried_files(service));
         // An agent's backup does not tell the name under which its last card has saved the volumes.
         let is_new_card = facts.awaited.is_some() && record.is_some();
         let is_expected = has_lost || is_unused || is_new_card || facts.query.is_refill;
@@ -131,11 +144,30 @@ impl VolumeRestore {
         risks.extend(has_unreadable.then(|| {
             "a snapshot is damaged, so a volume may get an earlier copy than its last".to_owned()
         }));
-        Ok(VolumeRestore { restic, facts, part, steps, has_k3s, overtaken, risks, unreadable })
+        Ok(VolumeRestore {
+            restic,
+            facts,
+            part,
+            steps,
+            has_k3s,
+            is_of_all,
+            overtaken,
+            risks,
+            unreadable,
+        })
     }
 
-    pub fn has_repository(&self) -> bool {
-        self.restic.is_some()
+    /// Whether this is a new card whose nightly backup can go on in the same repository.
+    pub fn may_resume(&self) -> bool {
+        let is_new_card = |record: &Awaited| !record.is_limited && !record.is_rehearsal;
+        self.restic.is_some() && self.facts.awaited.as_ref().is_some_and(is_new_card)
+    }
+
+    /// Whether a volume is missing, empty or in doubt.
+    fn has_work(&self) -> bool {
+        self.steps
+            .iter()
+            .any(|step| !matches!(step.action, VolumeAction::Keep | VolumeAction::Skip))
     }
 
     /// Each volume's copy, and what happens to it.
@@ -272,11 +304,10 @@ impl VolumeRestore {
                 "Their claims must now move to this board: see \"Move a volume\" in the manual."
             );
         }
-        let is_of_all = query.name.is_none() && query.member.is_none() && !query.is_refill;
         if let Some(awaited) = &self.facts.awaited
-            && is_of_all
+            && self.is_of_all
         {
-            if !awaited.is_limited {
+            if !awaited.is_limited && query.member.is_none() {
                 self.record_saved()?;
             }
             if is_done {
@@ -413,34 +444,81 @@ fn read_claims(service: &Service) -> Result<Vec<Claim>> {
     })
 }
 
-/// Fills the volumes after the store's restore. On a card that is not new, that concerns only the
-/// claimed ones. If all have files, only a local repository is opened, to see whether they are outdated.
+/// Fills the volumes after the store's restore.
 pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
     if !Path::new(PASSWORD).exists() {
         return Ok(());
     }
     let service = Service::inspect()?;
-    let query = VolumeQuery { is_refill: !is_new_card, ..VolumeQuery::default() };
-    let have_files = || -> Result<bool> {
-        let volumes = Volumes::of(&Installation::read()?, &service)?;
-        let claims = read_claims(&service)?;
-        name_other_nodes(&claims, &volumes);
-        let have_files = volumes.claimed(&claims).keys().all(|name| volumes.has_files(name));
-        Ok(have_files && claims::check_are_readable(&claims).is_ok())
-    };
-    let restore = if is_new_card || !have_files()? {
-        VolumeRestore::plan(&service, query)?
+    let restore = if is_new_card {
+        Some(VolumeRestore::plan(&service, VolumeQuery::default())?)
     } else {
-        let is_local =
-            Repository::of(&service).is_ok_and(|own| own.dir().is_some() && !own.is_missing());
-        // The next run of the job makes the same comparison, and reports any error.
-        match is_local.then(|| VolumeRestore::plan(&service, query)) {
-            Some(Ok(restore)) if !restore.steps.is_empty() => restore,
-            _ => return Ok(()),
-        }
+        plan_refill(&service)?
     };
-    restore.describe().print();
-    restore.run(agreement)
+    if let Some(restore) = restore {
+        restore.describe().print();
+        restore.run(agreement)?;
+    }
+    if !is_new_card {
+        name_other_nodes(&read_claims(&service)?, &Volumes::of(&Installation::read()?, &service)?);
+    }
+    Ok(())
+}
+
+/// Fills the volumes that need it, although the store does not.
+pub fn fill_alone(service: &Service, operation: &Operation) -> Result<()> {
+    if !put_back_password(service, operation)? || !Path::new(PASSWORD).exists() {
+        return Ok(());
+    }
+    let restore = if Installation::read().is_ok_and(|k3s| k3s.role == Role::Agent) {
+        Some(VolumeRestore::plan(service, VolumeQuery::default())?)
+    } else if service.found.is_running() {
+        plan_refill(service)?
+    } else {
+        None
+    };
+    let Some(restore) = restore.filter(VolumeRestore::has_work) else { return Ok(()) };
+    let plan = Plan { question: Question::IfAttended, ..restore.describe() };
+    operation.agree(&plan)?.map_or(Ok(()), |agreement| restore.run(agreement))
+}
+
+/// Takes the repository's files from the board's copy of the carried files, if k3s's uninstaller has
+/// deleted them. Returns `false` if a dry run has only planned that.
+pub fn put_back_password(service: &Service, operation: &Operation) -> Result<bool> {
+    let carried = carried_files(service);
+    if Path::new(PASSWORD).exists() || carried.find(Path::new(PASSWORD)).is_none() {
+        return Ok(true);
+    }
+    let plan = Plan::new(format!("Putting {PASSWORD} back, as the backups carry it."));
+    if operation.agree(&plan)?.is_none() {
+        return Ok(false);
+    }
+    // The password comes last, because a rerun that finds it leaves the settings alone.
+    for path in [SETTINGS, PASSWORD].map(Path::new) {
+        if let Some(file) = carried.find(path)
+            && !path.exists()
+        {
+            super::file::write(path, file)?;
+        }
+    }
+    Ok(true)
+}
+
+/// The restore of the claimed volumes on a card that is not new. If all have files, only a local
+/// repository is opened, to see whether they are outdated.
+fn plan_refill(service: &Service) -> Result<Option<VolumeRestore>> {
+    let query = VolumeQuery { is_refill: true, ..VolumeQuery::default() };
+    let volumes = Volumes::of(&Installation::read()?, service)?;
+    let claims = read_claims(service)?;
+    let have_files = volumes.claimed(&claims).keys().all(|name| volumes.has_files(name));
+    if !have_files || claims::check_are_readable(&claims).is_err() {
+        return VolumeRestore::plan(service, query).map(Some);
+    }
+    let is_local =
+        Repository::of(service).is_ok_and(|own| own.dir().is_some() && !own.is_missing());
+    // The next run of the job makes the same comparison, and reports any error.
+    let restore = if is_local { VolumeRestore::plan(service, query).ok() } else { None };
+    Ok(restore.filter(|restore| !restore.steps.is_empty()))
 }
 
 /// A restore may have brought back claims whose directories only other boards can see.
