@@ -413,6 +413,10 @@ fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
     );
     site.prints(UNDO, &["Nothing is left"]);
 
+    // The copy is beside the backups that the owner names, from before a change of destination.
+    site.ok(&format!("{delete}; mkdir -p /mnt/new; mount -t tmpfs none /mnt/new; bramble backup /mnt/new --yes; {RUN}"));
+    site.ok(&format!("{UNDO} --backup /mnt/usb; cmp k3s {PHOTO}; bramble backup /mnt/usb --yes"));
+
     // Neither a damaged snapshot nor a copy that leaves the volume out passes for its files.
     let junk = "/mnt/usb/volumes/snapshots/$(printf %064d 0)";
     site.ok(&format!("touch {DIR}/.nobackup; {RUN}; {delete}; mkdir {DIR}; cp k3s {junk}"));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bramble_core::backup::{Destination, SUBDIRECTORY};
 use bramble_core::escape::{shell_argument, shell_word};
 
 use super::super::lifecycle::is_reclaimed;
@@ -10,6 +11,7 @@ use super::super::names::Name;
 use super::cluster::Cluster;
 use super::files::{FileStates, Files};
 use crate::board::machine::access;
+use crate::board::model::backups::environment;
 use crate::board::model::k3s::installation::host_name;
 use crate::board::model::k3s::{Installation, storage};
 use crate::board::model::service::Service;
@@ -17,7 +19,7 @@ use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
-use crate::board::model::volumes::repository::restore_command;
+use crate::board::model::volumes::repository::{Repository, restore_command};
 use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::Overtaken;
 use crate::board::model::volumes::{PASSWORD, RESTORE, Volume, VolumeSet, Volumes, selection};
@@ -76,7 +78,8 @@ impl Refills {
         let lacking = here.values().filter(lacks_own_files);
         let lacking =
             VolumeSet::from_iter(lacking.map(|volume| (volume.name.clone(), volume.clone())));
-        let copies = self.read_copies(&place, &service, &lacking);
+        let copies =
+            self.read_copies(&place, &service, &lacking, cluster.past.view.backup.as_deref());
         for (name, volume) in here {
             let own = copies.as_ref().map(|copies| {
                 let fitting = selection::fitting(copies, &volume, &place);
@@ -165,19 +168,40 @@ impl Refills {
         Ok(())
     }
 
-    /// The repository's copies, if a volume is `lacking` its files.
+    /// The repository's copies, if a volume is `lacking` its files. If the repository beside the
+    /// owner's `backups` has more of those, that one applies.
     fn read_copies(
         &mut self,
         place: &Volumes,
         service: &Service,
         lacking: &VolumeSet,
+        backups: Option<&str>,
     ) -> Result<Vec<SavedCopy>> {
         lacking.keys().try_for_each(|name| place.check_is_mounted(name))?;
         let restic = if lacking.is_empty() { None } else { Restic::for_restore(service)? };
-        let Some(restic) = restic else { return Ok(Vec::new()) };
-        let catalog = with_elapsed("Reading the volumes' repository", || {
-            Catalog::read(&restic, place, lacking)
-        })?;
+        let Some(mut restic) = restic else { return Ok(Vec::new()) };
+        let read = |restic: &Restic| {
+            with_elapsed("Reading the volumes' repository", || {
+                Catalog::read(restic, place, lacking)
+            })
+        };
+        let count_saved = |catalog: &Catalog| {
+            let fitting =
+                lacking.values().map(|own| selection::fitting(&catalog.copies, own, place));
+            fitting.filter(|copies| selection::newest(copies).is_some()).count()
+        };
+        let mut catalog = read(&restic)?;
+        if count_saved(&catalog) < lacking.len()
+            && let Some(repository) = backups.and_then(|text| repository_beside(text, service))
+        {
+            let earlier = Restic { repository, ..restic.clone() };
+            if let Ok(other) = read(&earlier)
+                && count_saved(&other) > count_saved(&catalog)
+            {
+                restic = earlier;
+                catalog = other;
+            }
+        }
         if catalog.has_unreadable {
             let command = restore_command(&["CLAIM"], None);
             return Err(failure("a snapshot is damaged, which may be the last copy")
@@ -237,6 +261,17 @@ impl Refills {
             states.insert(name.clone(), state);
         }
     }
+}
+
+/// The repository that belongs to the directory or URL of backups in `text`, unless it is missing.
+fn repository_beside(text: &str, service: &Service) -> Option<Repository> {
+    let destination = match Destination::parse(text, &environment(service)).ok()? {
+        Destination::Directory(dir) if dir.join(SUBDIRECTORY).is_dir() => {
+            Destination::Directory(dir.join(SUBDIRECTORY))
+        }
+        other => other,
+    };
+    Repository::beside(Some(&destination)).ok().filter(|repository| !repository.is_missing())
 }
 
 fn advice_to_give_up(place: &Volumes, volume: &Volume) -> String {
