@@ -190,7 +190,7 @@ subcommands! {
     }
 
     /// Print a namespace and its objects for kubectl apply.
-    #[argh(subcommand, name = "export", example = "sudo {command_name} -n shop --at 2h --show-secrets | kubectl apply -f -", note = "The files in volumes are not in a backup.")]
+    #[argh(subcommand, name = "export", example = "sudo {command_name} -n shop --at 2h --show-secrets | kubectl apply -f -", note = "The files in volumes are not in an export.")]
     struct Export {}
 }
 

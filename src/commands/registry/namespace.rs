@@ -394,7 +394,7 @@ fn object_to_compare(name: &Name, kv: &KeyValue, view: &View) -> Result<Value, E
 fn note(name: &Name, is_compared: bool, exists: bool) -> Option<&'static str> {
     match name.resource.as_str() {
         "persistentvolumeclaims" => Some(
-            "The files in volumes are not in a backup. A volume that was deleted with its claim has lost them.",
+            "The files in volumes are not in an export. `sudo bramble undo` returns a claim with its last saved ones.",
         ),
         DEFINITIONS | VOLUMES if !is_compared => Some(
             "The export replaces any later versions of its definitions and volumes, and rebinds no Released volume. To avoid both, \

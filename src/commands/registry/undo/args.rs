@@ -15,8 +15,8 @@ use crate::terminal::{Consent, Exit};
     example = "sudo {command_name}\nsudo {command_name} -n shop --dry-run\nsudo {command_name} deployment shop/web --yes\n\
                sudo {command_name} release monitoring/grafana\nsudo {command_name} -n shop --since 2h",
     note = "It writes to the store, not through the API server, and may restart the controller manager or k3s, as its plan says. Pods \
-            keep running. The files in volumes are \
-            not in a backup. After an interruption, run the same command again."
+            keep running. A deleted volume gets \
+            the files of its last copy. After an interruption, run the same command again."
 )]
 pub struct Undo {
     /// a resource, or `release` for Helm, then NAME or NAMESPACE/NAME
