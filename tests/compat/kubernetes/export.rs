@@ -89,7 +89,7 @@ fn deleted_namespace_returns_and_later_changes_remain() {
     let first = export();
     let applied = kubectl.run(&["apply", "-f", "-"], &first.success());
     println!("{}{}{}", first.stderr, applied.text(), applied.stderr);
-    assert!(first.stderr.contains("files in volumes are not in a backup"));
+    assert!(first.stderr.contains("files in volumes are not in an export"));
     assert_eq!(
         applied.text().matches(" created").count() + usize::from(applied.stderr.contains("Coupon")),
         10

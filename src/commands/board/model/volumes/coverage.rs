@@ -12,6 +12,7 @@ use super::claims::{self, Claim};
 use super::copies::{Quality, SavedCopy};
 use super::repository::Repository;
 use super::saved::{self, Saved};
+use super::tree::MARKERS;
 use super::{Volume, Volumes, host_paths, selection, timer};
 use crate::board::machine::mounts::Mounts;
 use crate::board::model::service::Service;
@@ -49,7 +50,11 @@ pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeRepor
     let mut loose_file = None;
     if is_on_card(&volumes.dir) {
         let entries = fs::read_dir(&volumes.dir).into_iter().flatten().flatten();
-        let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+        let is_data = |entry: &fs::DirEntry| {
+            let is_marker = MARKERS.iter().any(|marker| entry.file_name() == *marker);
+            !is_marker && entry.file_type().is_ok_and(|kind| kind.is_file())
+        };
+        let files = entries.filter(is_data);
         let is_repository = volumes.excluded.contains(&volumes.dir);
         loose_file = if is_repository { None } else { files.map(|file| file.path()).min() };
         let mut claimed = volumes.claimed(claims.as_deref().unwrap_or_default());
