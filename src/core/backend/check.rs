@@ -15,7 +15,7 @@
 
 use super::meta::{Meta, PAGE_HEADER, Record, word_at};
 use super::page::{Kind, Page, Value};
-use super::source::Source;
+use super::page_reader::PageReader;
 use crate::error::Fault;
 
 const WORD: usize = size_of::<usize>();
@@ -51,7 +51,7 @@ impl Observer for () {}
 
 /// A walk over one commit.
 pub(super) struct Walk<'p> {
-    source: Source<'p>,
+    source: PageReader<'p>,
     meta: Meta,
     observer: &'p mut dyn Observer,
     /// Whether a part of the current tree was skipped, so that its size is unknown.
@@ -125,7 +125,7 @@ type Bounds<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl<'p> Walk<'p> {
     pub fn new(
-        source: Source<'p>,
+        source: PageReader<'p>,
         meta: Meta,
         observer: &'p mut dyn Observer,
     ) -> Result<Walk<'p>, Fault> {

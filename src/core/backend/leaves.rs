@@ -8,7 +8,7 @@ use super::check::{FreeList, Walk};
 use super::digest::{APPLIED_KEY, SEAL_KEY, Seal, applied_index};
 use super::meta::{Meta, PAGE_HEADER, page_sizes, word_at};
 use super::page::{Kind, Page, Value};
-use super::source::Source;
+use super::page_reader::PageReader;
 use super::table::{Table, verify_checksum};
 use crate::error::Fault;
 
@@ -58,7 +58,7 @@ impl Cursor<'_> {
 
 impl Leaves {
     /// Reads every page. `page_bytes` is inferred if it is unknown.
-    pub fn find(source: Source<'_>, page_bytes: Option<u64>) -> Result<Leaves, Fault> {
+    pub fn find(source: PageReader<'_>, page_bytes: Option<u64>) -> Result<Leaves, Fault> {
         let len = source.len()?;
         let count = |size: &u64| {
             (2..PROBED_PAGES.min(len / size))
@@ -78,7 +78,7 @@ impl Leaves {
     }
 
     /// Adds a leaf to the list if it has an intact entry, which those of the free list never have.
-    fn add(&mut self, source: Source<'_>, number: u64, page: &Page<'_>) {
+    fn add(&mut self, source: PageReader<'_>, number: u64, page: &Page<'_>) {
         let mut age = None;
         for at in 0..page.len() {
             let key = page.key(at);
@@ -100,7 +100,7 @@ impl Leaves {
         }
     }
 
-    fn add_free_list(&mut self, source: Source<'_>, page: &Page<'_>) {
+    fn add_free_list(&mut self, source: PageReader<'_>, page: &Page<'_>) {
         let mut free = FreeList::default();
         for at in 0..page.len() {
             let record = self
@@ -120,7 +120,7 @@ impl Leaves {
     }
 
     /// The leaves that belong to the commit of `meta`, according to its free list.
-    pub fn of_commit(&self, source: Source<'_>, meta: Meta) -> Result<Leaves, Fault> {
+    pub fn of_commit(&self, source: PageReader<'_>, meta: Meta) -> Result<Leaves, Fault> {
         Ok(self.without(Walk::new(source, meta, &mut ())?.free_list()?.pages, meta.last_page))
     }
 
@@ -145,7 +145,7 @@ impl Leaves {
     }
 
     /// Visits each key of any leaf once, in order.
-    pub fn merge(&self, source: Source<'_>, each: MergeVisitor<'_>) -> Result<(), Fault> {
+    pub fn merge(&self, source: PageReader<'_>, each: MergeVisitor<'_>) -> Result<(), Fault> {
         let newest = self.list.iter().map(|leaf| leaf.age).max().filter(|age| age.0 > 0);
         let mut waiting = self.list.iter().peekable();
         // The leaves whose range includes the current key.
@@ -178,7 +178,12 @@ impl Leaves {
     }
 
     /// The newest intact value of `key` in the `open` leaves, or else a corrupt one.
-    fn best_value(&self, source: Source<'_>, open: &[Cursor<'_>], key: &[u8]) -> Option<Vec<u8>> {
+    fn best_value(
+        &self,
+        source: PageReader<'_>,
+        open: &[Cursor<'_>],
+        key: &[u8],
+    ) -> Option<Vec<u8>> {
         let holders = open.iter().filter(|cursor| cursor.key() == key);
         let values = holders.filter_map(|cursor| {
             Some((cursor.leaf.age, self.read_value(source, cursor.page().value(cursor.at))?))
@@ -188,7 +193,7 @@ impl Leaves {
             .map(|(_, stored)| stored)
     }
 
-    fn read_value(&self, source: Source<'_>, value: Value<'_>) -> Option<Vec<u8>> {
+    fn read_value(&self, source: PageReader<'_>, value: Value<'_>) -> Option<Vec<u8>> {
         match value {
             Value::Inline(value) => Some(value.to_vec()),
             Value::Overflow { page, bytes } => {
@@ -201,7 +206,7 @@ impl Leaves {
 }
 
 /// Returns page `number` if it is a well-formed leaf whose keys ascend.
-fn read_leaf(source: Source<'_>, page_bytes: u64, number: u64) -> Option<Vec<u8>> {
+fn read_leaf(source: PageReader<'_>, page_bytes: u64, number: u64) -> Option<Vec<u8>> {
     let mut bytes = vec![0; page_bytes as usize];
     source.read_at(number * page_bytes, &mut bytes).ok()?;
     let page = Page::check(&bytes, number, Kind::Leaf, &mut Vec::new()).ok()?;

@@ -26,8 +26,8 @@ use super::check::{Visitor, Walk};
 use super::digest::{APPLIED_KEY, Digest, SEAL_KEY, Seal};
 use super::head::Head;
 use super::meta::Meta;
+use super::page_reader::PageReader;
 use super::prefetch::Prefetch;
-use super::source::Source;
 use super::summary::{StaleSeal, Summary};
 use super::table::{Table, checksum_fault, verify_checksum};
 use crate::error::Fault;
@@ -110,7 +110,7 @@ impl PageLedger {
         let meta = Meta::newest(path, &file)?;
         let mut found = Summary::default();
         let mut observer = ();
-        let mut walk = Walk::new(Source::new(path, &file), meta, &mut observer)?;
+        let mut walk = Walk::new(PageReader::new(path, &file), meta, &mut observer)?;
         let rows = [Table::Row as u8];
         walk.main_tree(Some(&rows), &mut |key, stored| {
             if key < &rows[..] {
@@ -188,7 +188,7 @@ impl PageLedger {
         let recorder = Recorder::default();
         let mut observer = Prefetch::new(self.source(), meta.page_bytes, &recorder)?;
         let read_ahead = RefCell::default();
-        let source = Source { read_ahead: Some(&read_ahead), ..self.source() };
+        let source = PageReader { read_ahead: Some(&read_ahead), ..self.source() };
         let mut walk = Walk::new(source, meta, &mut observer)?;
         walk.main_tree(None, &mut |key, stored| {
             let value =
@@ -336,8 +336,8 @@ impl PageLedger {
         Ok(self.file.metadata().map_err(|e| Fault::io("stat", &self.path, &e))?.ino())
     }
 
-    fn source(&self) -> Source<'_> {
-        Source::new(&self.path, &self.file)
+    fn source(&self) -> PageReader<'_> {
+        PageReader::new(&self.path, &self.file)
     }
 
     fn last(&self) -> MutexGuard<'_, LastCommit> {

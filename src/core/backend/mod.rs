@@ -93,11 +93,11 @@ mod ledger;
 mod meta;
 mod paced_commit;
 mod page;
+mod page_reader;
 mod parts;
 mod prefetch;
 mod salvage;
 mod sigbus;
-mod source;
 mod summary;
 mod table;
 #[cfg(test)]

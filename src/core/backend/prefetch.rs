@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use rustix::fs::{Advice, fadvise};
 
 use super::check::Observer;
-use super::source::Source;
+use super::page_reader::PageReader;
 use crate::error::Fault;
 
 /// Bytes per request. Linux truncates a request to the larger of the device's `read_ahead_kb` and
@@ -30,7 +30,7 @@ pub(super) struct Prefetch<'f, O> {
 }
 
 impl<'f, O> Prefetch<'f, O> {
-    pub fn new(source: Source<'f>, page_bytes: u64, inner: O) -> Result<Self, Fault> {
+    pub fn new(source: PageReader<'f>, page_bytes: u64, inner: O) -> Result<Self, Fault> {
         Ok(Prefetch { inner, file: source.file, page_bytes, blocks: Blocks::of(source.len()?) })
     }
 

@@ -10,8 +10,8 @@ use super::digest::SEAL_KEY;
 use super::head::Head;
 use super::leaves::Leaves;
 use super::meta::Meta;
+use super::page_reader::PageReader;
 use super::parts::{Joiner, is_part};
-use super::source::Source;
 use super::summary::Summary;
 use super::table::{CRC_BYTES, Table, verify_checksum};
 use crate::error::Fault;
@@ -31,7 +31,7 @@ pub(crate) struct DamagedFile {
 /// One way to read a committed version of the file.
 pub(crate) struct Commit<'a> {
     file: &'a DamagedFile,
-    source: Source<'a>,
+    source: PageReader<'a>,
     route: Route,
 }
 
@@ -85,7 +85,7 @@ impl DamagedFile {
         let head = Head::read(path);
         let page_bytes =
             metas.first().or(head.as_ref().map(|head| &head.meta)).map(|meta| meta.page_bytes);
-        let mut leaves = Leaves::find(Source::new(path, &file), page_bytes)?;
+        let mut leaves = Leaves::find(PageReader::new(path, &file), page_bytes)?;
         let is_current = |head: &&Head| {
             head.seal.applied >= leaves.applied()
                 && metas.iter().all(|meta| meta.txn <= head.meta.txn)
@@ -93,7 +93,7 @@ impl DamagedFile {
         let current = head.as_ref().filter(is_current);
         if let Some(head) = current {
             leaves = Leaves::find(
-                Source { head: &head.bytes, ..Source::new(path, &file) },
+                PageReader { head: &head.bytes, ..PageReader::new(path, &file) },
                 Some(head.meta.page_bytes),
             )?;
         }
@@ -119,9 +119,9 @@ impl DamagedFile {
 
     /// The ways to read the file, the most reliable first.
     pub fn commits(&self) -> Vec<Commit<'_>> {
-        let plain = Source::new(&self.path, &self.file);
+        let plain = PageReader::new(&self.path, &self.file);
         let through_head =
-            self.head.as_ref().map(|head| (head.meta, Source { head: &head.bytes, ..plain }));
+            self.head.as_ref().map(|head| (head.meta, PageReader { head: &head.bytes, ..plain }));
         let mut trees: Vec<_> =
             self.metas.iter().map(|meta| (*meta, plain)).chain(through_head).collect();
         trees.sort_by_key(|(meta, _)| std::cmp::Reverse(meta.txn));

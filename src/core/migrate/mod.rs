@@ -30,7 +30,7 @@ mod survey;
 mod target;
 
 pub use changes::has_writes_after;
-pub use etcd::{Source as EtcdMember, prepare_data_dir};
+pub use etcd::{EtcdMember, prepare_data_dir};
 pub use kine::{History, KineExport};
 pub use run::{Options, Outcome, Report, migrate};
 pub use space::check as check_space;

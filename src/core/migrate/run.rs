@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::Summary;
 use super::kine::History;
-use super::source::{Location, Reading, Source};
+use super::source::{Location, Reading, SourceReader};
 use super::space::Space;
 use super::target::Target;
 use crate::backup::{Identities, Ledger, Progress, Staging, new_cluster, scratch_dir};
@@ -110,7 +110,7 @@ fn run(
         history,
         scratch: &scratch,
     };
-    let mut source = Source::open(&location, reading, config, progress)?;
+    let mut source = SourceReader::open(&location, reading, config, progress)?;
     let space = Space::measure(&config.data_dir, config.quota_backend_bytes)?;
     let path = location.path().to_owned();
     if let Some(staging) = staging {
@@ -150,12 +150,17 @@ fn check_flags(location: &Location, config: &Config) -> Result<(), Fault> {
 }
 
 /// The contents of [`DataDir::migration_origin`].
-fn describe_origin(path: &Path, source: &Source, summary: &Summary, history: History) -> Vec<u8> {
+fn describe_origin(
+    path: &Path,
+    source: &SourceReader,
+    summary: &Summary,
+    history: History,
+) -> Vec<u8> {
     // The summary omits the WAL's tail, and changes to leases, users and members.
     let detail = match source {
-        Source::Etcd(etcd) => format!(", last entry {}", etcd.last_entry()),
-        Source::Kine(..) if history == History::Drop => ", without history".to_owned(),
-        Source::Snapshot(..) | Source::Kine(..) => String::new(),
+        SourceReader::Etcd(etcd) => format!(", last entry {}", etcd.last_entry()),
+        SourceReader::Kine(..) if history == History::Drop => ", without history".to_owned(),
+        SourceReader::Snapshot(..) | SourceReader::Kine(..) => String::new(),
     };
     let figures = format!("\nrevision {}, {} keys{detail}\n", summary.revision, summary.keys);
     [path.as_os_str().as_bytes(), figures.as_bytes()].concat()

@@ -135,36 +135,37 @@ fn explain_unreadable(error: OpenError) -> Fault {
 }
 
 /// An open source, whose rows have yet to be read.
-pub(super) enum Source {
-    Etcd(Box<etcd::Source>),
+pub(super) enum SourceReader {
+    Etcd(Box<etcd::EtcdMember>),
     /// Its SHA-256 is correct. The conversion is that of `snapshot restore`.
     Snapshot(Backup),
     Kine(Box<Kine>),
 }
 
-impl Source {
+impl SourceReader {
     /// Opens the source, and checks as much as is possible without its rows.
     pub fn open(
         location: &Location,
         reading: Reading<'_>,
         config: &Config,
         progress: Progress<'_>,
-    ) -> Result<Source, Fault> {
+    ) -> Result<SourceReader, Fault> {
         match location {
             Location::EtcdDirectory(dir) => {
                 check_keeps_history(reading.history)?;
                 check_stopped(dir)?;
                 check_not_bramble(&DataDir::find(dir).member)?;
-                let etcd = etcd::Source::open(&DataDir::find(dir).member, reading.wal_dir, config)?;
+                let etcd =
+                    etcd::EtcdMember::open(&DataDir::find(dir).member, reading.wal_dir, config)?;
                 etcd.check_peers_stopped(config)?;
-                Ok(Source::Etcd(Box::new(etcd)))
+                Ok(SourceReader::Etcd(Box::new(etcd)))
             }
             _ if reading.wal_dir.is_some() => {
                 Err(Fault::new("--from-wal-dir applies only to a data directory of etcd"))
             }
-            Location::Backup(path) => Source::open_backup(path, reading, progress),
+            Location::Backup(path) => SourceReader::open_backup(path, reading, progress),
             Location::Sqlite(path) => {
-                Source::open_kine(sqlite::Database::open(path)?, reading.history, progress)
+                SourceReader::open_kine(sqlite::Database::open(path)?, reading.history, progress)
             }
         }
     }
@@ -173,7 +174,7 @@ impl Source {
         path: &Path,
         reading: Reading<'_>,
         progress: Progress<'_>,
-    ) -> Result<Source, Fault> {
+    ) -> Result<SourceReader, Fault> {
         let options = ReadOptions {
             identities: reading.identities,
             scratch: reading.scratch,
@@ -184,7 +185,7 @@ impl Source {
                 let unpack = |path: &Path| {
                     open_unpacked(path, options, progress).map_err(OpenError::into_fault)
                 };
-                Source::open_kine(
+                SourceReader::open_kine(
                     sqlite::Database::open_packed(path, file, &unpack, reading.scratch)?,
                     reading.history,
                     progress,
@@ -192,7 +193,7 @@ impl Source {
             }
             BackupOrSqlite::Backup(backup) => {
                 check_keeps_history(reading.history)?;
-                Ok(Source::Snapshot(backup))
+                Ok(SourceReader::Snapshot(backup))
             }
         }
     }
@@ -201,31 +202,31 @@ impl Source {
         database: sqlite::Database,
         history: History,
         progress: Progress<'_>,
-    ) -> Result<Source, Fault> {
-        Ok(Source::Kine(Box::new(Kine::open(database, history, progress)?)))
+    ) -> Result<SourceReader, Fault> {
+        Ok(SourceReader::Kine(Box::new(Kine::open(database, history, progress)?)))
     }
 
     /// Reads every row, and writes nothing.
     pub fn survey(&mut self, progress: Progress<'_>) -> Result<Survey, Fault> {
         match self {
-            Source::Etcd(etcd) => etcd.survey(progress),
-            Source::Snapshot(backup) => Survey::of_etcd(&backup.database, progress),
-            Source::Kine(kine) => kine.survey(progress),
+            SourceReader::Etcd(etcd) => etcd.survey(progress),
+            SourceReader::Snapshot(backup) => Survey::of_etcd(&backup.database, progress),
+            SourceReader::Kine(kine) => kine.survey(progress),
         }
     }
 
     /// The figures and findings for the operator.
     pub fn summary(&self, survey: &Survey) -> Summary {
         match self {
-            Source::Etcd(etcd) => etcd.summary(survey),
-            Source::Snapshot(backup) => {
+            SourceReader::Etcd(etcd) => etcd.summary(survey),
+            SourceReader::Snapshot(backup) => {
                 let note = "a snapshot lacks the writes made after it was taken. If clients have seen any, use \
                             `bramble snapshot restore --bump-revision` instead, or they will miss changes";
                 let mut notes = vec![note.to_owned()];
                 notes.extend(backup.warnings.iter().cloned().chain(backup.describe_attachments()));
                 survey.summary("etcd snapshot", notes)
             }
-            Source::Kine(kine) => survey.summary("kine SQLite database", kine.notes()),
+            SourceReader::Kine(kine) => survey.summary("kine SQLite database", kine.notes()),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writes a source's rows into the staging directory, reads them back and compares them.
 
 use super::kine::Kine;
-use super::source::Source;
+use super::source::SourceReader;
 use super::space::Space;
 use super::survey::Survey;
 use super::{Summary, etcd};
@@ -30,18 +30,18 @@ struct Converted {
 
 impl Target<'_> {
     /// Writes the checkpoint and the WAL, if they fit. Returns the checkpoint as it was read back.
-    pub fn fill(&self, source: &mut Source) -> Result<(Summary, LoadedCheckpoint), Fault> {
+    pub fn fill(&self, source: &mut SourceReader) -> Result<(Summary, LoadedCheckpoint), Fault> {
         let Converted { survey, checkpoint, warnings } = match source {
-            Source::Etcd(etcd) => self.convert_etcd(etcd)?,
-            Source::Snapshot(backup) => self.convert_snapshot(backup)?,
-            Source::Kine(kine) => self.convert_kine(kine)?,
+            SourceReader::Etcd(etcd) => self.convert_etcd(etcd)?,
+            SourceReader::Snapshot(backup) => self.convert_snapshot(backup)?,
+            SourceReader::Kine(kine) => self.convert_kine(kine)?,
         };
         let mut summary = source.summary(&survey);
         summary.notes.extend(warnings);
         Ok((summary, checkpoint))
     }
 
-    fn convert_etcd(&self, etcd: &etcd::Source) -> Result<Converted, Fault> {
+    fn convert_etcd(&self, etcd: &etcd::EtcdMember) -> Result<Converted, Fault> {
         let survey = etcd.survey(self.progress)?;
         self.space.check(etcd.summary(&survey).store_bytes, None)?;
         let dirs = self.staging.dirs();

@@ -204,7 +204,7 @@ mod tests {
 
     use super::*;
     use crate::net::resolver::testing::{MockResolver, down};
-    use crate::net::resolver::{LookupError, Source};
+    use crate::net::resolver::{LookupError, NameService};
     use crate::net::testing::Blackhole;
 
     #[test]
@@ -223,7 +223,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let listening = listener.local_addr().unwrap();
         let dial = |result| {
-            mock.set(Source::Dns, "pi2", result);
+            mock.set(NameService::Dns, "pi2", result);
             mock.expire();
             smol::block_on(open_tcp(
                 &mock.resolver,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::Source;
+use super::EtcdMember;
 use super::plan::ambiguous;
 use super::request::{Ambiguity, Body, Request};
 use crate::backup::{Imported, Progress, import, import_member};
@@ -11,7 +11,7 @@ use crate::migrate::survey::Survey;
 use crate::raft::HardState;
 use crate::server::offline::{CheckpointBuilder, LogStart, MemberBuilder, StagedMember};
 
-impl Source {
+impl EtcdMember {
     /// Builds and verifies the files that replace `db`, with WAL number `wal_number` under
     /// `wal_root`. Compares them with `survey`, an earlier read of the database. Also returns
     /// warnings.
@@ -23,7 +23,7 @@ impl Source {
         wal_number: u64,
         progress: Progress<'_>,
     ) -> Result<(StagedMember, Vec<String>), Fault> {
-        let Source { database, plan, log, .. } = self;
+        let EtcdMember { database, plan, log, .. } = self;
         let mut checkpoint =
             CheckpointBuilder::create(db, database.size() + plan.tail_bytes, false)?;
         let imported = match plan.is_fresh_restore {

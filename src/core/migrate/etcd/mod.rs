@@ -76,7 +76,7 @@ pub use startup::prepare_data_dir;
 
 /// A data directory of etcd that has been read and found convertible. etcd cannot open it while
 /// this value exists.
-pub struct Source {
+pub struct EtcdMember {
     /// The file that `database` reads.
     path: PathBuf,
     database: Database,
@@ -86,14 +86,18 @@ pub struct Source {
     _lock: File,
 }
 
-impl Source {
+impl EtcdMember {
     /// Locks and reads a `member` directory, without changing it. `config` supplies the flags that
     /// etcd's entries depend on.
     ///
     /// # Errors
     /// If the directory is in use, incomplete, corrupt, of an unknown version, or holds keys of the
     /// v2 API.
-    pub fn open(member: &Path, wal_dir: Option<&Path>, config: &Config) -> Result<Source, Fault> {
+    pub fn open(
+        member: &Path,
+        wal_dir: Option<&Path>,
+        config: &Config,
+    ) -> Result<EtcdMember, Fault> {
         let DataDir { db, wal, .. } = DataDir::of_member(member).with_wal(wal_dir);
         let lock = lock(&db)?;
         let log = Log::scan(&wal)?;
@@ -109,7 +113,7 @@ impl Source {
             rules: &rules,
             max_learners,
         })?;
-        Ok(Source { path, database, log, rules, plan, _lock: lock })
+        Ok(EtcdMember { path, database, log, rules, plan, _lock: lock })
     }
 
     /// Fails if another member still runs etcd.

@@ -31,7 +31,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::peers::OnTlsFailure;
-use super::{Source, log::list_files};
+use super::{EtcdMember, log::list_files};
 use crate::bbolt;
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -91,7 +91,7 @@ fn belongs_to_etcd(dirs: &DataDir) -> bool {
 }
 
 fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
-    let source = Source::open(&config.dirs().member, Some(wal_dir), config)?;
+    let source = EtcdMember::open(&config.dirs().member, Some(wal_dir), config)?;
     if !config.force_new_cluster {
         source.check_peers(&config.peer_tls, OnTlsFailure::Ignore)?;
     }

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 
-use super::Source;
+use super::EtcdMember;
 use super::database::{CONSISTENT_INDEX, CONSISTENT_TERM};
 use crate::backup::{Backup, schema};
 use crate::bbolt::{Builder, Database, Layout};
 use crate::error::Fault;
 use crate::pending_file::PendingFile;
 
-impl Source {
+impl EtcdMember {
     /// Replaces the file `db` with this member's database, updated to `newer`. That state must
     /// include the member's whole log.
     pub fn write_updated(&self, newer: &Backup, db: &Path) -> Result<(), Fault> {

@@ -9,7 +9,7 @@ use event_listener::Event;
 use futures_lite::future;
 
 use super::file::{self, Record};
-use super::{Answer, Host, LookupError, MAX_ANSWER_HOSTS, MAX_PEER_ENTRIES, Query, Source};
+use super::{Answer, Host, LookupError, MAX_ANSWER_HOSTS, MAX_PEER_ENTRIES, NameService, Query};
 use crate::net::timers::Timers;
 
 /// How long an answer is used without a new lookup. The C library does not report TTLs. Only a new
@@ -21,7 +21,7 @@ pub(super) const FAILURE_TTL: Duration = Duration::from_secs(2);
 pub(super) const STALE_AFTER: Duration = Duration::from_millis(500);
 /// Capacity of the cache.
 pub(super) const MAX_ENTRIES: usize = 256;
-/// Most concurrent lookups per [`Source`], so that a silent name server does not delay mDNS.
+/// Most concurrent lookups per [`NameService`], so that a silent name server does not delay mDNS.
 pub(super) const MAX_THREADS: usize = 16;
 /// Stack size of a lookup thread, in bytes.
 const STACK_BYTES: usize = 512 << 10;
@@ -46,7 +46,7 @@ pub(super) struct Cache {
 struct State {
     /// Least recently used first.
     entries: Vec<Entry>,
-    /// The number of lookup threads, by [`Source`].
+    /// The number of lookup threads, by [`NameService`].
     threads: [usize; 2],
     /// The path of the address file, if the process has one.
     path: Option<PathBuf>,
@@ -104,8 +104,8 @@ impl Cache {
             let remaining = until.saturating_sub(self.now());
             if remaining.is_zero() {
                 let why = match query.source {
-                    Source::Dns => "DNS has not responded yet",
-                    Source::Mdns => "no host has responded to mDNS yet",
+                    NameService::Dns => "DNS has not responded yet",
+                    NameService::Mdns => "no host has responded to mDNS yet",
                 };
                 answer.error.get_or_insert_with(|| LookupError::Unavailable(why.into()));
                 return answer;
@@ -142,7 +142,7 @@ impl Cache {
     }
 
     /// Performs the pending lookups of `source` until there are none.
-    fn run_lookups(self: &Arc<Self>, source: Source) {
+    fn run_lookups(self: &Arc<Self>, source: NameService) {
         let mut state = self.state();
         let is_queued = |entry: &Entry| {
             entry.query.source == source && entry.pending_since.is_some() && !entry.is_running

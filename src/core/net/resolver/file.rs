@@ -17,7 +17,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::{Host, MAX_ANSWER_HOSTS, MAX_NAME_LEN, MAX_PEER_ENTRIES, Query, Source};
+use super::{Host, MAX_ANSWER_HOSTS, MAX_NAME_LEN, MAX_PEER_ENTRIES, NameService, Query};
 use crate::error::Fault;
 use crate::pending_file::PendingFile;
 
@@ -35,7 +35,7 @@ pub type Record = (Query, Vec<Host>);
 /// the file.
 pub fn encode(records: &[Record]) -> String {
     let line = |(query, hosts): &Record| {
-        let source = if query.source == Source::Dns { "dns" } else { "mdns" };
+        let source = if query.source == NameService::Dns { "dns" } else { "mdns" };
         let hosts: Vec<String> =
             BTreeSet::from_iter(hosts).into_iter().map(Host::to_string).collect();
         format!("{source} {} {}\n", query.host, hosts.join(" "))
@@ -70,8 +70,8 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Record>, &'static str> {
 fn decode_line(line: &str) -> Option<Record> {
     let mut fields = line.split(' ');
     let source = match fields.next()? {
-        "dns" => Source::Dns,
-        "mdns" => Source::Mdns,
+        "dns" => NameService::Dns,
+        "mdns" => NameService::Mdns,
         _ => return None,
     };
     let host = Host::parse(fields.next()?)?;

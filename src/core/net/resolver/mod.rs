@@ -143,7 +143,7 @@ impl fmt::Display for Host {
 
 /// Where an answer comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub enum NameService {
     /// `/etc/hosts` and unicast DNS.
     Dns,
     /// Multicast DNS.
@@ -154,7 +154,7 @@ pub enum Source {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Query {
     /// Where to look.
-    pub source: Source,
+    pub source: NameService,
     /// The subject of the lookup.
     pub host: Host,
 }
@@ -205,10 +205,12 @@ impl Resolver {
     pub fn global() -> &'static Resolver {
         static GLOBAL: LazyLock<Resolver> = LazyLock::new(|| {
             let lookup = |query: &Query| match query.source {
-                Source::Dns => system::lookup(&query.host),
+                NameService::Dns => system::lookup(&query.host),
                 // This withdraws an earlier mDNS answer, so that the file decides.
-                Source::Mdns if system::is_in_hosts_file(&query.host) => Err(LookupError::NotFound),
-                Source::Mdns => mdns::lookup(&query.host),
+                NameService::Mdns if system::is_in_hosts_file(&query.host) => {
+                    Err(LookupError::NotFound)
+                }
+                NameService::Mdns => mdns::lookup(&query.host),
             };
             Resolver::new(
                 Box::new(lookup),
@@ -224,7 +226,7 @@ impl Resolver {
 
     /// Looks up `host` in one source. Waits for about `wait`, or only briefly if there is a stale
     /// answer.
-    pub fn query(&self, source: Source, host: &Host, wait: Duration) -> BoxFuture<Answer> {
+    pub fn query(&self, source: NameService, host: &Host, wait: Duration) -> BoxFuture<Answer> {
         Box::pin(self.cache.clone().get(Query { source, host: host.clone() }, wait))
     }
 
@@ -238,12 +240,12 @@ impl Resolver {
             return Answer { last_known: vec![host.clone()], ..Answer::default() };
         }
         let Some(local_name) = host.local_name() else {
-            return self.query(Source::Dns, host, wait).await;
+            return self.query(NameService::Dns, host, wait).await;
         };
         let began = self.cache.now();
         let is_subdomain = local_name.contains('.');
         let found = if is_subdomain {
-            Some(self.query(Source::Dns, host, wait).await)
+            Some(self.query(NameService::Dns, host, wait).await)
                 .filter(|dns| dns.error != Some(LookupError::NotFound))
         } else {
             self.prompt_local_answer(host).await
@@ -257,7 +259,9 @@ impl Resolver {
             let answer = self.query(source, host, wait).await;
             if answer.valid().is_empty() { Ok(answer) } else { Err(answer) }
         };
-        match future::try_zip(stop_if_found(Source::Dns), stop_if_found(Source::Mdns)).boxed().await
+        match future::try_zip(stop_if_found(NameService::Dns), stop_if_found(NameService::Mdns))
+            .boxed()
+            .await
         {
             Err(found) => found,
             Ok((dns, _)) if is_subdomain => dns,
@@ -275,12 +279,12 @@ impl Resolver {
     /// from mDNS first.
     async fn prompt_local_answer(&self, host: &Host) -> Option<Answer> {
         // Both lookups run at once, so that their delays do not add up.
-        self.cache.request(&Query { source: Source::Dns, host: host.clone() });
-        let mdns = self.query(Source::Mdns, host, Duration::ZERO).await;
+        self.cache.request(&Query { source: NameService::Dns, host: host.clone() });
+        let mdns = self.query(NameService::Mdns, host, Duration::ZERO).await;
         if mdns.error.is_none() {
             return Some(mdns);
         }
-        let dns = self.query(Source::Dns, host, Duration::ZERO).await;
+        let dns = self.query(NameService::Dns, host, Duration::ZERO).await;
         if dns.valid().is_empty() {
             return None;
         }

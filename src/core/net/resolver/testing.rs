@@ -10,7 +10,7 @@ use simple_dns::rdata::{PTR, RData};
 use simple_dns::{CLASS, Name, Packet, ResourceRecord, WritingOptions};
 
 use super::cache::ANSWER_TTL;
-use super::{Host, LookupError, Query, Resolver, Source};
+use super::{Host, LookupError, NameService, Query, Resolver};
 use crate::net::testing::TestTimers;
 
 pub fn host(text: &str) -> Host {
@@ -82,11 +82,11 @@ impl MockResolver {
             script.lookups.push(query.clone());
             let script = shared
                 .1
-                .wait_while(script, |script| script.is_stalled && query.source == Source::Dns)
+                .wait_while(script, |script| script.is_stalled && query.source == NameService::Dns)
                 .unwrap();
             let missing = match query.source {
-                Source::Dns => LookupError::NotFound,
-                Source::Mdns => LookupError::Unavailable("mDNS is silent".into()),
+                NameService::Dns => LookupError::NotFound,
+                NameService::Mdns => LookupError::Unavailable("mDNS is silent".into()),
             };
             script.results.get(query).cloned().unwrap_or(Err(missing))
         };
@@ -102,7 +102,7 @@ impl MockResolver {
     }
 
     /// Sets the result of later lookups of `asked`.
-    pub fn set(&self, source: Source, asked: &str, result: Result<&str, LookupError>) {
+    pub fn set(&self, source: NameService, asked: &str, result: Result<&str, LookupError>) {
         self.script().results.insert(Query { source, host: host(asked) }, result.map(hosts));
     }
 

@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use futures_lite::future::{block_on, poll_once};
 
-use super::Source::{Dns, Mdns};
+use super::NameService::{Dns, Mdns};
 use super::cache::{FAILURE_TTL, MAX_ENTRIES, MAX_THREADS, STALE_AFTER};
 use super::testing::{MockResolver, down, host, hosts, until};
 use super::*;

@@ -16,7 +16,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::net::resolver::{Answer, Host, LookupError, Resolver, Source};
+use crate::net::resolver::{Answer, Host, LookupError, NameService, Resolver};
 
 /// How long a connection waits for lookups. It is shorter than the peer's time limit for the
 /// handshake, and slower lookups serve the peer's next attempt.
@@ -39,7 +39,7 @@ async fn check_names(resolver: &Resolver, names: &Names, from: IpAddr) -> Result
         return Ok(());
     }
     // Look up concurrently, so that one unanswered lookup does not delay the others.
-    let run = |(host, reverse): (Host, Option<Source>)| async move {
+    let run = |(host, reverse): (Host, Option<NameService>)| async move {
         let answer = match reverse {
             Some(source) => resolver.query(source, &host, LOOKUP_WAIT).await,
             None => resolver.addresses(&host, LOOKUP_WAIT).await,
@@ -61,15 +61,15 @@ async fn check_names(resolver: &Resolver, names: &Names, from: IpAddr) -> Result
 impl Names {
     /// The lookups that can show a match: each name, and `from` with the source of its reverse
     /// lookup.
-    fn lookups(&self, from: IpAddr) -> Vec<(Host, Option<Source>)> {
+    fn lookups(&self, from: IpAddr) -> Vec<(Host, Option<NameService>)> {
         let hosts = || self.hosts.iter().filter_map(|host| Some((host, Host::parse(host)?)));
         let mut lookups: Vec<_> =
             hosts().filter(|(text, _)| !is_wildcard(text)).map(|(_, host)| (host, None)).collect();
         if !self.hosts.is_empty() {
-            lookups.push((Host::Address(from, 0), Some(Source::Dns)));
+            lookups.push((Host::Address(from, 0), Some(NameService::Dns)));
         }
         if hosts().any(|(_, host)| host.local_name().is_some_and(|name| !name.contains('.'))) {
-            lookups.push((Host::Address(from, 0), Some(Source::Mdns)));
+            lookups.push((Host::Address(from, 0), Some(NameService::Mdns)));
         }
         lookups
     }
@@ -197,7 +197,7 @@ mod tests {
                 (Err(LookupError::NotFound), false),
             ] {
                 for result in [result, Err(down())] {
-                    mock.set(Source::Dns, asked, result.clone());
+                    mock.set(NameService::Dns, asked, result.clone());
                     assert_eq!(check_host(&mock, san).is_ok(), expected, "{san} with {result:?}");
                 }
             }
@@ -207,10 +207,10 @@ mod tests {
     #[test]
     fn local_names_match_through_mdns() {
         let mock = MockResolver::new();
-        mock.set(Source::Mdns, "pi2.local", Ok("10.0.0.2"));
+        mock.set(NameService::Mdns, "pi2.local", Ok("10.0.0.2"));
         assert_eq!(check_host(&mock, "pi2.local"), Ok(()));
         assert!(check_host(&mock, "*.local").is_err());
-        mock.set(Source::Mdns, "10.0.0.2", Ok("pi2.local"));
+        mock.set(NameService::Mdns, "10.0.0.2", Ok("pi2.local"));
         assert_eq!(check_host(&mock, "*.local"), Ok(()));
     }
 
@@ -218,7 +218,7 @@ mod tests {
     fn certificate_is_blamed_only_when_dns_works() {
         let mock = MockResolver::new();
         for error in [down(), LookupError::NotFound] {
-            mock.set(Source::Dns, "pi2.lan", Err(error.clone()));
+            mock.set(NameService::Dns, "pi2.lan", Err(error.clone()));
             let why = check_host(&mock, "pi2.lan").unwrap_err();
             assert!(
                 why.contains(&format!("cannot look up pi2.lan: {error}"))
@@ -226,8 +226,8 @@ mod tests {
                 "{why}"
             );
         }
-        mock.set(Source::Dns, "pi2.lan", Ok("10.0.0.9"));
-        mock.set(Source::Dns, "10.0.0.2", Err(down()));
+        mock.set(NameService::Dns, "pi2.lan", Ok("10.0.0.9"));
+        mock.set(NameService::Dns, "10.0.0.2", Err(down()));
         let why = check_host(&mock, "pi2.lan").unwrap_err();
         assert!(
             why.starts_with(r#"tls: "10.0.0.2" does not match any of DNSNames ["pi2.lan"]"#),

@@ -42,7 +42,7 @@ pub struct Expiry {
 }
 
 /// A listener's or a dialer's TLS files.
-pub trait Source: Send + Sync {
+pub trait CertificateFiles: Send + Sync {
     /// Reloads the files if they have changed. Blocks.
     fn reload(&self);
     /// The certificates in use. After a failed reload, they differ from those in the files.
@@ -51,7 +51,7 @@ pub trait Source: Send + Sync {
 
 #[derive(Default)]
 struct Monitor {
-    sources: Vec<Weak<dyn Source>>,
+    sources: Vec<Weak<dyn CertificateFiles>>,
     /// When each certificate was last reported in the log, in Unix time.
     logged_at: BTreeMap<Expiry, i64>,
 }
@@ -86,7 +86,7 @@ pub fn expiry_warnings() -> Vec<String> {
 
 /// Monitors `source` for as long as it lives. The first source starts the monitoring thread, so a
 /// server without TLS has none.
-pub fn register(source: Weak<dyn Source>) {
+pub fn register(source: Weak<dyn CertificateFiles>) {
     let is_first = monitor().as_mut().is_some_and(|monitor| {
         monitor.sources.push(source);
         monitor.sources.len() == 1
@@ -184,7 +184,7 @@ fn monitor() -> MutexGuard<'static, Option<Monitor>> {
     MONITOR.lock().expect("a panic aborts the process")
 }
 
-fn sources() -> Vec<Arc<dyn Source>> {
+fn sources() -> Vec<Arc<dyn CertificateFiles>> {
     monitor().iter().flat_map(|monitor| &monitor.sources).filter_map(Weak::upgrade).collect()
 }
 

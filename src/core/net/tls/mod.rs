@@ -253,7 +253,7 @@ impl<C: Send + Sync + 'static> Reloadable<C> {
     }
 }
 
-impl<C: Send + Sync + 'static> expiry::Source for Reloadable<C> {
+impl<C: Send + Sync + 'static> expiry::CertificateFiles for Reloadable<C> {
     fn reload(&self) {
         self.current();
     }

@@ -16,7 +16,7 @@ use crate::host::ReadAhead;
 
 /// An open checkpoint file.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
+pub(super) struct PageReader<'a> {
     /// The file's name in faults.
     pub path: &'a Path,
     pub file: &'a File,
@@ -26,9 +26,9 @@ pub(super) struct Source<'a> {
     pub read_ahead: Option<&'a RefCell<ReadAhead>>,
 }
 
-impl<'a> Source<'a> {
-    pub fn new(path: &'a Path, file: &'a File) -> Source<'a> {
-        Source { path, file, head: &[], read_ahead: None }
+impl<'a> PageReader<'a> {
+    pub fn new(path: &'a Path, file: &'a File) -> PageReader<'a> {
+        PageReader { path, file, head: &[], read_ahead: None }
     }
 
     /// The length in bytes.
@@ -50,7 +50,7 @@ impl<'a> Source<'a> {
         read.map_err(|error| self.unreadable(at, &error))
     }
 
-    /// Like [`Source::read_at`], into a new buffer of `len` bytes that is not zeroed first.
+    /// Like [`PageReader::read_at`], into a new buffer of `len` bytes that is not zeroed first.
     pub fn read_new(&self, at: u64, len: usize) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::with_capacity(len);
         let is_read = self.head.is_empty()
