@@ -11,7 +11,7 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::host::{Owner, Volatility, volatility};
+use crate::host::{Owner, Volatility, existing_ancestor, volatility};
 
 /// The warning for [`Destination::is_unconfirmed`](super::Destination::is_unconfirmed), as a clause.
 pub const UNCONFIRMED: &str = "a FUSE mount may keep the backups on this board, as in a cache, and Bramble cannot see that. \
@@ -33,10 +33,7 @@ pub enum Defect {
 /// operation may block.
 pub fn find(dir: &Path, plain_files: &[PathBuf], owner: Owner) -> Vec<Defect> {
     let mut defects = Vec::from_iter(
-        dir.ancestors()
-            .find(|dir| dir.exists())
-            .and_then(volatility)
-            .map(|kind| Defect::Volatile(dir.into(), kind)),
+        existing_ancestor(dir).and_then(volatility).map(|kind| Defect::Volatile(dir.into(), kind)),
     );
     if plain_files.iter().any(|file| is_readable(file, owner)) {
         defects.push(Defect::Readable(dir.into()));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor, statx};
 
-use crate::host::Mount;
+use crate::host::{Mount, existing_ancestor};
 
 /// Where a directory is stored.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Placement {
     /// Whether `dir`, or else its nearest ancestor that exists, is on a disk of another machine. The
     /// root file system does not count, because a board that boots from one has all its files there.
     pub(super) fn is_on_network_disk(dir: &Path) -> bool {
-        let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+        let existing = existing_ancestor(dir).unwrap_or(Path::new("."));
         let Some(placement) = Placement::of(existing) else { return false };
         placement.has_network_disk()
             && !Placement::of(Path::new("/"))

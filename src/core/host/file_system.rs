@@ -45,6 +45,12 @@ fn name(path: &Path) -> &'static str {
     }
 }
 
+/// `path` if it exists, or else its nearest ancestor that does. `None` for a relative path of which
+/// no part exists. It blocks on a share that does not respond.
+pub fn existing_ancestor(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|path| path.exists())
+}
+
 /// Whether files in `dir` may be stored on another machine, as on a share or a FUSE mount. For a
 /// missing directory, its nearest ancestor decides. It blocks on a share that does not respond.
 ///
@@ -52,7 +58,7 @@ fn name(path: &Path) -> &'static str {
 /// FUSE, or is known to hide that device. The root file system counts too, because a board that
 /// boots from a share has all its own files there.
 pub(crate) fn is_remote(dir: &Path) -> bool {
-    let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+    let existing = existing_ancestor(dir).unwrap_or(Path::new("."));
     // Unlike stat(2), statfs(2) triggers a mount on demand, so it comes first.
     let is_known_local =
         matches!(name(existing), "bcachefs" | "btrfs" | "overlay" | "ramfs" | "tmpfs" | "zfs");
@@ -64,7 +70,7 @@ pub(crate) fn is_remote(dir: &Path) -> bool {
 
 /// Whether `dir`, or else its nearest ancestor that exists, is on a FUSE mount.
 pub(crate) fn is_fuse(dir: &Path) -> bool {
-    dir.ancestors().find(|dir| dir.exists()).is_some_and(|dir| name(dir) == "fuse")
+    existing_ancestor(dir).is_some_and(|dir| name(dir) == "fuse")
 }
 
 /// A kind of file system that does not keep its files.

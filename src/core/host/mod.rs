@@ -37,7 +37,7 @@ mod write_back;
 pub(crate) use claim::{check_claim, claim_directories, release_directories};
 pub(crate) use device::{DeviceMeter, DeviceWear};
 pub(crate) use file_system::{Volatility, WritePath, disable_copy_on_write, is_fuse, is_remote};
-pub use file_system::{free_bytes, volatility};
+pub use file_system::{existing_ancestor, free_bytes, volatility};
 pub use memory::share_one_heap;
 pub(crate) use memory::{anonymous_memory, trim_heap};
 pub use mount::Mount;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Fault;
 use crate::go::format_bytes;
-use crate::host::free_bytes;
+use crate::host::{existing_ancestor, free_bytes};
 use crate::server::MAX_32_BIT_QUOTA;
 
 /// Disk space needed beside the checkpoint: the WAL's segments, and the reserve below which the
@@ -58,7 +58,7 @@ impl Space {
     pub fn measure(dir: &Path, quota: Option<u64>) -> Result<Space, Fault> {
         let absolute =
             std::path::absolute(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
-        let existing = absolute.ancestors().find(|dir| dir.exists()).unwrap_or(&absolute);
+        let existing = existing_ancestor(&absolute).unwrap_or(&absolute);
         let free_bytes = free_bytes(existing)
             .map_err(|error| Fault::io("read the free space of", existing, &error))?;
         Ok(Space { dir: existing.to_owned(), free_bytes, quota })

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
 use bramble_core::error::Fault;
-use bramble_core::host::unix_time;
+use bramble_core::host::{existing_ancestor, unix_time};
 use bramble_core::pending_file::{PendingFile, parent, sync_dir};
 use bramble_core::text_file;
 use serde::Serialize;
@@ -176,7 +176,7 @@ pub fn is_empty(dir: &Path) -> bool {
 
 /// The resolved form of `path`, or of its nearest ancestor that exists.
 pub fn existing_part(path: &Path) -> PathBuf {
-    path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()
+    existing_ancestor(path).and_then(|path| path.canonicalize().ok()).unwrap_or_default()
 }
 
 /// Waits until no other process writes the carried files or a record of the volumes, and keeps it

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bramble_core::go::format_bytes;
-use bramble_core::host::free_bytes;
+use bramble_core::host::{existing_ancestor, free_bytes};
 use bramble_core::pending_file::parent;
 
 use super::facts::Node;
@@ -109,8 +109,9 @@ fn risks(node: &Node) -> Vec<String> {
     // The database, and the temporary snapshot from which it is made, may share a disk.
     let needed =
         2 * node.service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
-    let free =
-        parent(&database).ancestors().find_map(|dir| free_bytes(dir).ok()).unwrap_or(u64::MAX);
+    let free = existing_ancestor(parent(&database))
+        .and_then(|dir| free_bytes(dir).ok())
+        .unwrap_or(u64::MAX);
     if free < needed {
         risks.push(format!(
             "this may need {} of disk space, and {} are free",

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use bramble_core::backup::{Destination, check_responds, is_missing};
 use bramble_core::config::BucketSettings;
 use bramble_core::escape::shell_argument;
-use bramble_core::host::{Mount, Owner};
+use bramble_core::host::{Mount, Owner, existing_ancestor};
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{Access, access};
@@ -216,7 +216,7 @@ impl Repository {
     /// The user who can reach the directory, if a share with `root_squash` refuses root.
     pub fn owner(&self) -> Option<Owner> {
         let dir = self.dir()?;
-        let reached = dir.ancestors().find(|dir| dir.exists())?;
+        let reached = existing_ancestor(dir)?;
         let is_refused = access(reached, Access::WRITE_OK | Access::EXEC_OK) == Err(Errno::ACCESS);
         if is_refused { Owner::of(reached).filter(|owner| owner.user != 0) } else { None }
     }
