@@ -13,8 +13,6 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
 
 use super::attachments::Attachments;
@@ -22,6 +20,7 @@ use super::destination::Destination;
 use super::encryption::Identities;
 use super::names::BackupFile;
 use super::timeline::read_headers;
+use super::watchdog::run_until_hung;
 use crate::config::{Backups, Config, PACKAGED_BACKUP_DIR};
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
@@ -89,13 +88,8 @@ fn has_lost_kubernetes(config: &Config) -> bool {
 /// The answer of [`holds_kubernetes`] for the configured destination, if it comes in time.
 fn ask_destination(settings: &Backups) -> Option<bool> {
     let destination = Destination::of(settings);
-    let (sender, result) = mpsc::channel();
-    // A hung mount blocks this thread for good.
-    thread::Builder::new()
-        .name(super::WORKER_THREAD.into())
-        .spawn(move || _ = sender.send(holds_kubernetes(&destination)))
-        .ok()?;
-    result.recv_timeout(LISTING_TIMEOUT).ok()?.ok()?
+    let listing = move || holds_kubernetes(&destination);
+    run_until_hung([listing], LISTING_TIMEOUT).next()?.ok()?.ok()?
 }
 
 /// Whether the newest history of any member may be that of a Kubernetes, or `None` without any

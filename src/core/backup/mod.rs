@@ -115,7 +115,7 @@ pub use timeline::{
 };
 pub use unpack::scratch_file;
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
-pub use watchdog::DIRECTORY_TIMEOUT;
+pub use watchdog::{DIRECTORY_TIMEOUT, run_until_hung};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on
 /// the step's total.

@@ -6,7 +6,10 @@
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, mpsc};
+use std::thread;
 use std::time::{Duration, Instant};
+
+use super::WORKER_THREAD;
 
 /// How long a command waits for one operation on a directory. It is unset in the server.
 pub static DIRECTORY_TIMEOUT: OnceLock<Duration> = OnceLock::new();
@@ -21,12 +24,28 @@ pub fn bounded<T: Send + 'static>(
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let Some(&timeout) = DIRECTORY_TIMEOUT.get() else { return operation() };
-    let (sender, result) = mpsc::channel();
-    smol::unblock(move || _ = sender.send(operation())).detach();
-    result.recv_timeout(timeout).unwrap_or_else(|_| {
+    run_until_hung([operation], timeout).next().unwrap_or_else(|| {
         let cause = format!("it has not responded for {timeout:?}: check its mount");
         Err(io::Error::new(io::ErrorKind::TimedOut, cause))
-    })
+    })?
+}
+
+/// Runs each of `operations` on its own thread, and yields their results as they arrive. An error
+/// means that a thread could not be started. Once no result has arrived for `timeout`, the iterator
+/// ends and abandons the remaining threads.
+pub fn run_until_hung<T: Send + 'static>(
+    operations: impl IntoIterator<Item = impl FnOnce() -> T + Send + 'static>,
+    timeout: Duration,
+) -> impl Iterator<Item = io::Result<T>> {
+    let (sender, results) = mpsc::channel();
+    for operation in operations {
+        let own_sender = sender.clone();
+        let worker = thread::Builder::new().name(WORKER_THREAD.into());
+        if let Err(error) = worker.spawn(move || _ = own_sender.send(Ok(operation()))) {
+            _ = sender.send(Err(error));
+        }
+    }
+    std::iter::from_fn(move || results.recv_timeout(timeout).ok())
 }
 
 /// Yields the result of a [`bounded`] `operation` on each of `items`, and ends after a timeout. It
@@ -116,6 +135,20 @@ impl Read for WatchedReader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn results_end_when_every_operation_has_returned() {
+        let operations = [1, 2, 3].map(|number| move || number);
+        let results = run_until_hung(operations, Duration::MAX);
+        assert_eq!(results.map(Result::unwrap).sum::<i32>(), 6);
+    }
+
+    #[test]
+    fn hung_operation_is_abandoned() {
+        let (_release, blocked) = mpsc::channel::<()>();
+        let mut results = run_until_hung([move || blocked.recv()], Duration::from_millis(1));
+        assert!(results.next().is_none());
+    }
 
     #[test]
     fn batches_yield_each_result_in_order() {

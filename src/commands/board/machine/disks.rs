@@ -1,11 +1,10 @@
 //! Finds backups and stores on the mounted disks and shares.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, io};
 
-use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY};
+use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY, run_until_hung};
 use bramble_core::data_dir::DataDir;
 use bramble_core::host::Mount;
 
@@ -53,14 +52,10 @@ fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
         is_storage && !is_system
             || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
     };
-    let (sender, results) = mpsc::channel();
-    for mount in mounts.0.into_iter().filter(is_disk) {
-        let sender = sender.clone();
-        // A mount that gets no thread, or answers too late, counts as having no backups.
-        _ = thread::Builder::new().spawn(move || _ = sender.send(search_below(&mount.point)));
-    }
-    drop(sender);
-    std::iter::from_fn(|| results.recv_timeout(SEARCH_TIMEOUT).ok()).flatten().collect()
+    let searches =
+        mounts.0.into_iter().filter(is_disk).map(|mount| move || search_below(&mount.point));
+    // A mount that gets no thread, or answers too late, counts as having no backups.
+    run_until_hung(searches, SEARCH_TIMEOUT).flat_map(io::Result::unwrap_or_default).collect()
 }
 
 fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
