@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use bramble_core::config::Url;
 use bramble_core::escape::shell_argument;
 use bramble_core::go::format_bytes;
 use bramble_core::migrate::History;
@@ -119,11 +120,8 @@ pub fn check_single_etcd(members: &[Member]) -> Result<()> {
 /// suffix.
 pub fn board_of(member: &Member) -> String {
     let node = member.name.rsplit_once('-').map_or(member.name.as_str(), |(node, _)| node);
-    let host = member
-        .peer_ur_ls
-        .first()
-        .and_then(|url| Some(url.split_once("://")?.1.rsplit_once(':')?.0));
-    shell_argument(&format!("{node}={}", host.unwrap_or(node).trim_matches(['[', ']'])))
+    let url = member.peer_ur_ls.first().and_then(|url| Url::parse(url).ok());
+    shell_argument(&format!("{node}={}", url.as_ref().map_or(node, Url::hostname)))
 }
 
 /// Decides the work of `switch`. A `choice` has no effect where there is nothing to choose, so a

@@ -123,9 +123,12 @@ fn can_serve_metrics(urls: &str, service: &Service) -> bool {
         let mut listeners = service.config.listen_metrics_urls.iter();
         listeners.any(|url| matches!(url.addr, ListenAddr::Tcp(address) if address.port().to_string() == port))
     };
-    let can_bind = |url: &Url| match url.host.rsplit_once(':') {
-        Some((host, port)) if is_own(port) => TcpListener::bind(format!("{host}:0")).is_ok(),
-        _ => TcpListener::bind(&url.host).is_ok(),
+    let can_bind = |url: &Url| {
+        if is_own(url.port()) {
+            TcpListener::bind((url.hostname(), 0)).is_ok()
+        } else {
+            TcpListener::bind(&url.host).is_ok()
+        }
     };
     Url::list(urls)
         .is_ok_and(|urls| urls.iter().all(|url| url.text.starts_with("http://") && can_bind(url)))

@@ -175,13 +175,11 @@ pub fn host_name() -> String {
 
 /// Whether `url` is the client URL of this board or of one of `boards`.
 pub fn names_a_board(url: &str, boards: &[&Board]) -> bool {
-    let authority =
-        url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();
-    let host = authority
-        .trim_end_matches('/')
-        .strip_suffix(&format!(":{CLIENT_PORT}"))
-        .unwrap_or_default()
-        .trim_matches(['[', ']']);
+    let Ok(url) = Url::parse(url.trim_end_matches('/')) else { return false };
+    if url.scheme.unix() || url.port() != CLIENT_PORT.to_string() {
+        return false;
+    }
+    let host = url.hostname();
     ["localhost", "127.0.0.1", "::1"].contains(&host)
         || boards.iter().any(|board| {
             board.name == host || board.addresses.iter().any(|address| address == host)
