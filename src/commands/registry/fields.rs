@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use bramble_core::backup::parse_time;
 use serde_json::Value;
 
 use super::render::push_compact;
@@ -29,8 +30,7 @@ pub fn text(value: &Value) -> &str {
 
 /// The time in a string; none for any other value.
 pub fn time(value: &Value) -> Option<SystemTime> {
-    SystemTime::UNIX_EPOCH
-        .checked_add(text(value).parse::<jiff::Timestamp>().ok()?.as_duration().try_into().ok()?)
+    parse_time(text(value))
 }
 
 /// The items of a list; none for any other value.

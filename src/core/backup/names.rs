@@ -9,7 +9,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::host::crc32c;
+use crate::host::{crc32c, since_epoch};
 
 const SUFFIX: &str = ".db.gz";
 const ENCRYPTED_SUFFIX: &str = ".db.gz.age";
@@ -167,9 +167,7 @@ pub fn format_time(time: SystemTime) -> String {
 
 /// A time in seconds since 1970; 0 if it is unknown.
 pub fn unix_secs(time: impl Into<Option<SystemTime>>) -> u64 {
-    time.into()
-        .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
-        .map_or(0, |time| time.as_secs())
+    time.into().and_then(since_epoch).map_or(0, |time| time.as_secs())
 }
 
 /// Names a state in a message.
@@ -185,7 +183,7 @@ pub fn compact_time(time: SystemTime) -> String {
     format_time(time).replace(['-', ':'], "")
 }
 
-/// Parses `20261225T120000Z`.
+/// Parses a time in RFC 3339, or in the form `20261225T120000Z`. `None` for a date before 1970.
 pub fn parse_time(text: &str) -> Option<SystemTime> {
     Some(
         UNIX_EPOCH

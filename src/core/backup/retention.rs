@@ -28,12 +28,11 @@
 //! before the clock was set counts only towards `--backup-retention`.
 
 use std::collections::BTreeSet;
-use std::time::UNIX_EPOCH;
 
 use super::changes::Chain;
 use super::names::{BackupFile, unix_secs};
 use crate::config::KeptPeriods;
-use crate::host::MIN_VALID_UNIX_TIME;
+use crate::host::{MIN_VALID_UNIX_TIME, since_epoch};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
@@ -52,7 +51,7 @@ pub fn expired(chains: &[Chain], count: usize, periods: KeptPeriods) -> Vec<&Bac
     let mut expired = Vec::new();
     for backup in chains.iter().rev().map(|chain| &chain.full) {
         let mut is_kept = counted.iter().any(|chain| chain.full == *backup);
-        let time = backup.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let time = backup.time.and_then(since_epoch);
         if let Some(time) = time.filter(|time| *time >= MIN_VALID_UNIX_TIME) {
             for (length, limit, seen) in &mut rules {
                 is_kept |=
@@ -127,7 +126,7 @@ fn least_missed(chains: &[&Chain]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
 

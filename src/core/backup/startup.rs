@@ -1,7 +1,5 @@
 //! Gives a starting member access to its own scheduled backups.
 
-use std::time::UNIX_EPOCH;
-
 use super::changes::{Chain, Stop, open_full};
 use super::destination::Destination;
 use super::encryption::Identities;
@@ -64,7 +62,7 @@ impl<'a> OwnBackups<'a> {
                 format!("the log of {} ends as the backup of a cluster", chain.full.name)
             }
             None => {
-                let time = end.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+                let time = end.time.and_then(host::since_epoch);
                 return Ok((end.backup, DatedRevision::new(end.revision, &[time])));
             }
         };

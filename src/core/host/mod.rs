@@ -49,7 +49,7 @@ pub(crate) use read_ahead::ReadAhead;
 pub use real::{BootClock, OsDisk, OsRandom};
 pub(crate) use real::{ReadOnlyDisk, count_written, written_bytes};
 pub(crate) use wall_clock::TlsClock;
-pub use wall_clock::{modified_time, system_time, unix_time};
+pub use wall_clock::{modified_time, since_epoch, system_time, unix_time};
 pub(crate) use write_back::{WRITE_BACK_BYTES, write_back};
 
 use std::io;

@@ -29,6 +29,11 @@ pub fn system_time() -> SystemTime {
     UNIX_EPOCH + unix_time()
 }
 
+/// The time from 1970-01-01 UTC to `time`; `None` for an earlier date.
+pub fn since_epoch(time: SystemTime) -> Option<Duration> {
+    time.duration_since(UNIX_EPOCH).ok()
+}
+
 /// Replaces `Metadata::modified`. A date before 1970 is returned as 1970.
 ///
 /// # Errors

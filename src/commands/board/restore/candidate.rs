@@ -1,7 +1,7 @@
 //! Decides what to restore, and tells the operator what that gains and loses.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use bramble_core::backup::{
     Answer, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState,
@@ -10,6 +10,7 @@ use bramble_core::backup::{
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
 use bramble_core::escape::shell_word;
+use bramble_core::host::since_epoch;
 use bramble_core::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 
 use super::arguments::RestoreArgs;
@@ -298,14 +299,14 @@ impl Candidate {
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
         let state = DatedRevision::new(
             checked.contents.revision,
-            &[unix_time(time), checked.lease_renewal],
+            &[time.and_then(since_epoch), checked.lease_renewal],
         );
         Candidate { backup: Some(checked), state, lines, ..Candidate::default() }
     }
 }
 
 fn dated(chain: &Chain) -> DatedRevision {
-    DatedRevision::new(chain.highest_revision(), &[unix_time(chain.end(Stop::End).time)])
+    DatedRevision::new(chain.highest_revision(), &[chain.end(Stop::End).time.and_then(since_epoch)])
 }
 
 /// Prints the ways to undo a mistake. `--at` is among them if a log reaches back far enough for it.
@@ -319,10 +320,6 @@ fn suggest_going_back(histories: Histories<'_>, request: &RestoreArgs) {
             request.command()
         );
     }
-}
-
-fn unix_time(time: Option<SystemTime>) -> Option<Duration> {
-    time?.duration_since(UNIX_EPOCH).ok()
 }
 
 fn describe_present(present: &Present) -> String {

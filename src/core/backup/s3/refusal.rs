@@ -120,5 +120,5 @@ impl Refusal {
 
 /// Parses `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110, section 5.6.7).
 fn parse_http_date(text: &str) -> Option<Duration> {
-    httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()
+    crate::host::since_epoch(httpdate::parse_http_date(text).ok()?)
 }

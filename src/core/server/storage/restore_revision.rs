@@ -37,10 +37,10 @@ use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use crate::data_dir::DataDir;
-use crate::host::{Disk as _, MIN_VALID_UNIX_TIME, OsDisk, modified_time};
+use crate::host::{Disk as _, MIN_VALID_UNIX_TIME, OsDisk, modified_time, since_epoch};
 
 /// The least bump, and the whole bump if the age is unknown. It covers 115 days of an idle
 /// Kubernetes, or 20 power cuts.
@@ -160,7 +160,7 @@ fn bump(age: Duration) -> u32 {
 }
 
 fn modified(path: &Path) -> Option<Duration> {
-    modified_time(path).ok()?.duration_since(UNIX_EPOCH).ok()
+    since_epoch(modified_time(path).ok()?)
 }
 
 #[cfg(test)]
