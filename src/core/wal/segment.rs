@@ -370,11 +370,18 @@ mod tests {
 
     #[test]
     fn unknown_feature_is_rejected() {
-        assert!(changed(PAGE_BYTES_AT + 4, 1).is_err());
-        assert!(changed(PAGE_BYTES_AT + 1, 16).is_err(), "version 1 with a field of version 3");
-        assert!(changed(8, 3).is_err(), "version 3 without its field");
-        assert!(changed(MAX_UNSYNCED_AT, 1).is_err(), "version 1 with a field of version 2");
-        assert!(changed(8, 2).is_err(), "version 2 without its field");
+        let cases = [
+            (PAGE_BYTES_AT + 4, 1, 1, "a field of no version"),
+            (PAGE_BYTES_AT + 1, 16, 1, "a field of version 3"),
+            (8, 3, 3, "no page size"),
+            (MAX_UNSYNCED_AT, 1, 1, "a field of version 2"),
+            (8, 2, 2, "no limit of unsynced entries"),
+        ];
+        for (at, byte, version, case) in cases {
+            let error = changed(at, byte).unwrap_err();
+            let cause = format!("format version {version} or a newer feature");
+            assert!(error.contains(&cause), "version {version} with {case}: {error}");
+        }
     }
 
     #[test]

@@ -134,8 +134,17 @@ mod tests {
 
     #[test]
     fn damaged_lists_are_rejected() {
-        for text in ["", "bramble-keys 2\n", ABC, &format!("bramble-keys 1\n{}", &ABC[..63])] {
-            assert!(KeyList::parse(text).is_err(), "{text}");
+        let no_header = "does not start with \"bramble-keys 1\"";
+        let short_hash = format!("bramble-keys 1\n{}", &ABC[..63]);
+        let cases = [
+            ("", no_header),
+            ("bramble-keys 2\n", no_header),
+            (ABC, no_header),
+            (&short_hash, "is not a SHA-256 hash"),
+        ];
+        for (text, cause) in cases {
+            let error = KeyList::parse(text).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
         }
     }
 }

@@ -242,7 +242,13 @@ fn segment_of_another_wal_is_rejected() {
     for sequence in 1..=4 {
         let disk = ours.fork();
         disk.set_bytes(&segment(sequence), other.bytes(&segment(sequence)));
-        assert!(open(&next_host(&disk, 2), 0).is_err(), "segment {sequence}");
+        let fault = open(&next_host(&disk, 2), 0).err().unwrap();
+        // Both WALs have the same identity, so only the CRC chain tells their segments apart.
+        let broken = segment(sequence.max(2) - 1);
+        assert!(fault.is_corruption(), "segment {sequence}: {fault}");
+        for cause in [broken.to_str().unwrap(), "the next segment shows that there was one"] {
+            assert!(fault.to_string().contains(cause), "segment {sequence}: {fault}");
+        }
     }
 }
 

@@ -299,11 +299,19 @@ mod tests {
 
     #[test]
     fn damaged_files_are_rejected() {
-        for text in ["", "pi1=pi1\n", "bramble-cluster 3\n", "bramble-cluster 2\ngeneration x\n"] {
-            assert!(RosterFile::parse(text).is_err(), "{text}");
-        }
-        for lines in ["generation 1", "this pi2\npi1=pi1", "pi1=10.0.0.", "pi1=pi1 replaces=$x"] {
-            assert!(RosterFile::parse(&format!("bramble-cluster 1\n{lines}")).is_err(), "{lines}");
+        let cases = [
+            ("", "does not start with \"bramble-cluster\""),
+            ("pi1=pi1\n", "does not start with \"bramble-cluster\""),
+            ("bramble-cluster 3\n", "a newer release wrote it"),
+            ("bramble-cluster 2\ngeneration x\n", "the generation \"x\" is no number"),
+            ("bramble-cluster 1\ngeneration 1", "unknown word \"1\""),
+            ("bramble-cluster 1\nthis pi2\npi1=pi1", "no line for this board, \"pi2\""),
+            ("bramble-cluster 1\npi1=10.0.0.", "\"10.0.0.\" is not a host name"),
+            ("bramble-cluster 1\npi1=pi1 replaces=$x", "unknown word \"replaces=$x\""),
+        ];
+        for (text, cause) in cases {
+            let error = RosterFile::parse(text).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
         }
     }
 }
