@@ -33,18 +33,18 @@ use crate::server::Handle;
 pub const WORKER_THREAD: &str = "backup-io";
 /// Delay after the first failure. It doubles up to the interval, because each attempt may wear the
 /// destination.
-const FIRST_RETRY: Duration = Duration::from_secs(60);
+const FIRST_RETRY: Duration = Duration::from_mins(1);
 /// Shortest time after which a blocked operation counts as hung.
 const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// This many early backups may be taken in a row, and then one per period. A destination that loses
 /// files must not get a stream of them.
 const EARLY_BURST: u32 = 5;
-const EARLY_PERIOD: Duration = Duration::from_secs(300);
+const EARLY_PERIOD: Duration = Duration::from_mins(5);
 /// The longest time between two scrubs of a chain, which by default is replaced after 12 hours.
 const MAX_SCRUB_INTERVAL: Duration = Duration::from_hours(6);
 /// How long after startup the first backup waits for a leader, and for the catch-up with one.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
-const CATCH_UP_WAIT: Duration = Duration::from_secs(600);
+const CATCH_UP_WAIT: Duration = Duration::from_mins(10);
 
 /// Starts scheduled backups if `config` enables them. If they have a log, returns the handle that
 /// flushes it.

@@ -19,7 +19,7 @@ use crate::pb::etcdserverpb::AlarmType;
 use crate::server::{Handle, StateView};
 
 /// How long a consumer may take for one [`Chunk`].
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 const CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_CHUNKS: usize = 2;
 

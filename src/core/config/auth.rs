@@ -9,7 +9,7 @@ use super::table::RawArgs;
 use super::{Notice, lossless};
 use crate::go::{parse_duration, quote};
 
-const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
+const DEFAULT_TOKEN_TTL: Duration = Duration::from_mins(5);
 const DEFAULT_BCRYPT_COST: u32 = 10;
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 

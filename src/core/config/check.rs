@@ -35,7 +35,7 @@ const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_QUOTA: u64 = 2 << 30;
 const DEFAULT_RELAXED_INTERVAL: Nanos = Nanos(10_000_000_000);
-const DEFAULT_SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const DEFAULT_SCRUB_INTERVAL: Duration = Duration::from_hours(24);
 const LARGE_QUOTA: u64 = 8 << 30;
 const LARGE_REQUEST: usize = 10 << 20;
 const MAX_ELECTION_MS: u64 = 50_000;
@@ -182,7 +182,7 @@ pub fn config(
         compact_hash_check_time: match raw.compact_hash_check_enabled.unwrap_or(false)
             || gates.enabled("CompactHashCheck")
         {
-            true => span(raw.compact_hash_check_time, Duration::from_secs(60)),
+            true => span(raw.compact_hash_check_time, Duration::from_mins(1)),
             false => Duration::ZERO,
         },
         unsafe_no_fsync: raw.unsafe_no_fsync.unwrap_or(false),
@@ -550,13 +550,13 @@ fn max_request_bytes(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<usize, 
 }
 
 fn keepalive_interval(raw: &RawArgs) -> Duration {
-    let interval = span(raw.grpc_keepalive_interval, Duration::from_secs(2 * 3600));
+    let interval = span(raw.grpc_keepalive_interval, Duration::from_hours(2));
     if interval.is_zero() { interval } else { interval.max(MIN_KEEPALIVE_INTERVAL) }
 }
 
 fn progress_interval(raw: &RawArgs, notices: &mut Vec<Notice>) -> Duration {
     let given = raw.watch_progress_notify_interval.or(raw.default_watch_progress_notify_interval);
-    let interval = positive_duration(given, Duration::from_secs(600));
+    let interval = positive_duration(given, Duration::from_mins(10));
     if interval < MIN_PROGRESS_INTERVAL {
         let notice = Notice::warn("adjusting watch progress notify interval to minimum period");
         notices.push(notice.with("min-watch-progress-notify-interval", "100ms"));

@@ -263,7 +263,7 @@ impl Reader {
 pub(crate) const AUTO_WAL_PAGE_SIZE: u32 = u32::MAX;
 
 /// A hash check reads the whole store on every member, so it is rare.
-const DEFAULT_HASH_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const DEFAULT_HASH_CHECK_INTERVAL: Duration = Duration::from_hours(6);
 
 /// The validated configuration of a server. Get one from [`read`], and assign to its fields to
 /// change it.

@@ -22,8 +22,8 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
     let (digits, unit) = text.split_at(text.char_indices().next_back().map_or(0, |(at, _)| at));
     let unit: fn(u64) -> Duration = match unit {
-        "H" => |n| Duration::from_secs(n * 3600),
-        "M" => |n| Duration::from_secs(n * 60),
+        "H" => Duration::from_hours,
+        "M" => Duration::from_mins,
         "S" => Duration::from_secs,
         "m" => Duration::from_millis,
         "u" => Duration::from_micros,
@@ -72,13 +72,13 @@ mod tests {
     #[test]
     fn timeouts_parse_in_all_units() {
         for (text, time) in [
-            ("2H", Duration::from_secs(7200)),
-            ("3M", Duration::from_secs(180)),
+            ("2H", Duration::from_hours(2)),
+            ("3M", Duration::from_mins(3)),
             ("4S", Duration::from_secs(4)),
             ("5m", Duration::from_millis(5)),
             ("6u", Duration::from_micros(6)),
             ("99999999n", Duration::from_nanos(99_999_999)),
-            ("99999999H", Duration::from_secs(99_999_999 * 3600)),
+            ("99999999H", Duration::from_hours(99_999_999)),
         ] {
             assert_eq!(parse_timeout(text), Ok(time));
         }

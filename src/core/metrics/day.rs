@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const HOURS: usize = 24;
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// Maximum number of prefixes counted separately, which bounds the memory that clients can occupy.
 const MAX_PREFIXES: usize = 64;
 /// The pseudo-prefix under which all other keys are counted.
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn old_hours_are_dropped() {
         let started = Instant::now();
-        let at = |minutes: u64| started + Duration::from_secs(60 * minutes);
+        let at = |minutes: u64| started + Duration::from_mins(minutes);
         let mut hours = Hours::new(started);
         hours.record_total(1000);
         hours.count([&b"a/1"[..], b"a/2", b"b/1", b"x"].into_iter());
@@ -210,7 +210,7 @@ mod tests {
         hours.record_total(1500);
         hours.count([&b"b/1"[..], b"b/1"].into_iter());
         let written = hours.written(at(90));
-        assert_eq!((written.time, written.bytes), (Duration::from_secs(5400), vec![1000, 500]));
+        assert_eq!((written.time, written.bytes), (Duration::from_mins(90), vec![1000, 500]));
         assert_eq!(
             written.writes,
             [("b/".to_owned(), 3), ("a/".to_owned(), 2), (String::new(), 1)]

@@ -43,7 +43,7 @@ impl ConfState {
     /// learners without a voter. The empty configuration is valid: a member that is waiting to join
     /// has it.
     pub(super) fn check(&self) -> Result<(), Fault> {
-        let ascending = |ids: &[MemberId]| ids.windows(2).all(|pair| pair[0] < pair[1]);
+        let ascending = |ids: &[MemberId]| ids.array_windows().all(|[a, b]| a < b);
         let valid = ascending(&self.voters)
             && ascending(&self.learners)
             && self.members().all(|member| member.0 != 0)

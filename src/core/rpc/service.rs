@@ -31,10 +31,10 @@ pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// A large response is abandoned when its client reads none of it for this long, because an
 /// unfinished response keeps the application from freeing the data that it is made from.
-pub(crate) const RESPONSE_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const RESPONSE_STALL_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How long the body of a request may take, unless it is a stream of messages.
-pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_mins(1);
 /// A growing buffer can be this many times larger than its contents.
 pub(crate) const BUFFER_GROWTH: usize = 2;
 

@@ -322,7 +322,7 @@ impl Shared {
 }
 
 /// Minimum interval between repeats of one warning.
-const WARN_INTERVAL: Duration = Duration::from_secs(300);
+const WARN_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Rate-limits repeated warnings.
 #[derive(Default)]

@@ -26,7 +26,7 @@ const CHUNK: usize = 128 * 1024;
 const QUEUE_BYTES: usize = 4 * CHUNK;
 /// The transfer fails if the receiver accepts no chunk for this long. It is generous because disks
 /// can stall.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Length and CRC-32C of the data transferred so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

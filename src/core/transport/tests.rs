@@ -443,7 +443,7 @@ fn keepalive_timeout_reconnects() {
     let [_, _] = world.pair();
     world.network.dials.lock().unwrap().retain(|_| false);
     one.stop();
-    world.advance(Duration::from_secs(300));
+    world.advance(Duration::from_mins(5));
     assert_eq!(world.network.dials.lock().unwrap().len(), 0);
 }
 

@@ -26,7 +26,7 @@ use super::{AppendError, Options, failed};
 /// Delay before the next file job after one found the disk full.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Delay before the next file job after preparing a spare failed with another error.
-const RETRY_AFTER_FAULT: Duration = Duration::from_secs(60);
+const RETRY_AFTER_FAULT: Duration = Duration::from_mins(1);
 /// Zeros are written one page at a time. Linux (ext4 from 6.16 on) caches a larger write as one
 /// folio of that size, and then counts the whole folio as dirtied and written (`write_bytes`, dirty
 /// limits) for each frame of a few hundred bytes that falls into it.
@@ -37,7 +37,7 @@ static ZEROS: [u8; 4 * 1024] = [0; 4 * 1024];
 const READY_SPARES: usize = 3;
 
 /// How long a released segment is retained: enough to copy a 2 GB checkpoint at 10 MB/s.
-const RETENTION: Duration = Duration::from_secs(300);
+const RETENTION: Duration = Duration::from_mins(5);
 /// Maximum space for retained segments, in segments of the configured length.
 const RETAINED_SEGMENTS: u64 = 8;
 /// Free space below which the WAL reuses retained segments instead of growing, in the same unit.

@@ -20,7 +20,7 @@ use crate::rpc::stream::{self, ClientGone, Outbound};
 /// Number of downloads that run at once. Further ones wait for a permit.
 pub const MAX_DOWNLOADS: usize = 2;
 /// How long a download waits for a permit. Stalled downloads give theirs up well before that.
-const PERMIT_TIMEOUT: Duration = Duration::from_secs(300);
+const PERMIT_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long a follower may take to catch up before its state is sent as it is.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest blob in one response, as in etcd.

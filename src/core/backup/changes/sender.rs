@@ -88,14 +88,14 @@ const AUDIT_PIECES: u32 = 60;
 /// kB of writes.
 const DEFERRED_INTERVALS: u32 = 12;
 /// The limit on that wait. Kubernetes compacts revisions after five minutes.
-const MAX_DEFERRAL: Duration = Duration::from_secs(120);
+const MAX_DEFERRAL: Duration = Duration::from_mins(2);
 /// A piece of this size is worth the writes that its file costs.
 const MAX_DEFERRED_BYTES: u64 = 1 << 20;
 const MIN_HEADROOM_BYTES: u64 = 1 << 20;
 
 /// The most pieces that are uploaded in 30 days. Each is removed later.
 pub fn requests_per_month(interval: Duration) -> u64 {
-    Duration::from_secs(30 * 24 * 3600).div_duration_f64(interval) as u64
+    Duration::from_hours(30 * 24).div_duration_f64(interval) as u64
 }
 
 /// The free space below which a log asks for the next full backup, so that this still fits and

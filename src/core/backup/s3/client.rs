@@ -20,9 +20,9 @@ use crate::host;
 use crate::net::tls::{Role, client_config, explain};
 
 /// Longest time for a request with its response. One part of an upload thus needs 9 kB/s.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a signature is valid. It equals the clock skew that AWS tolerates.
-const SIGNATURE_TTL: Duration = Duration::from_secs(900);
+const SIGNATURE_TTL: Duration = Duration::from_mins(15);
 /// The delays before a request is repeated after a transient failure. The schedule repeats the
 /// whole backup later.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];

@@ -49,7 +49,7 @@ pub(crate) use self::upload::{PART_BYTES, Upload};
 use crate::config::BucketSettings;
 use crate::error::Fault;
 
-const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Ends a listing whose server never stops sending continuation tokens.
 const MAX_PAGES: usize = 1000;
 /// Limit on the memory of a listing's selected entries: about 60,000 backups.

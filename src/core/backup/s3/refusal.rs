@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use ureq::http::{Response, StatusCode};
 
 /// A smaller difference between the clocks does not explain a refusal.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
+const MAX_CLOCK_SKEW: Duration = Duration::from_mins(5);
 
 /// The parts of an error response that are safe to show.
 pub struct Refusal {

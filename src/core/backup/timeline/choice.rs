@@ -206,7 +206,7 @@ impl<'t> Query<'_, 't> {
                 && is_same_cluster(a, b) != Some(false)
         };
         let is_linked = |a, b| candidates.contains(&b) && (are_peers(a, b) || are_configured(a, b));
-        candidates.windows(2).all(|pair| pair[0].member() != pair[1].member())
+        candidates.array_windows().all(|[a, b]| a.member() != b.member())
             && self.related.closure(vec![candidates[0]], &is_linked).len() == candidates.len()
     }
 

@@ -13,7 +13,7 @@ use crate::host::{MAX_CLOCK_SKEW, MIN_VALID_UNIX_TIME};
 
 /// A log with its usual interval reaches a moment to within this much, if the store has had any
 /// write.
-pub const USUAL_MISS: Duration = Duration::from_secs(180);
+pub const USUAL_MISS: Duration = Duration::from_mins(3);
 
 /// Orders the states of a history: by revision, chain and piece. A log continues while the next
 /// full backup is written.

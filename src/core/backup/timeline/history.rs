@@ -107,12 +107,12 @@ impl<'t> History<'t> {
                 .filter_map(|chain| chain.lineage.as_ref())
                 .filter(|lineage| lineage.origin != Origin::Unrecorded)
         };
-        let is_out_of_order = |pair: &[Chain]| {
-            let [a, b] = [&pair[0].full, &pair[1].full];
+        let is_out_of_order = |pair: &[Chain; 2]| {
+            let [a, b] = pair.each_ref().map(|chain| &chain.full);
             a.revision > b.revision || a.sequence == b.sequence && a.revision != b.revision
         };
         recorded().zip(recorded().skip(1)).any(|(a, b)| a.store != b.store)
-            || self.0.windows(2).any(is_out_of_order)
+            || self.0.array_windows().any(is_out_of_order)
     }
 
     /// Whether the store was never used. It has backups only because a power cut has raised its

@@ -30,14 +30,14 @@ fn defaults_apply_without_flags() {
     assert_eq!(config.keepalive_min_time, Duration::from_secs(5));
     assert_eq!(
         (config.keepalive_interval, config.keepalive_timeout),
-        (Duration::from_secs(7200), Duration::from_secs(20))
+        (Duration::from_hours(2), Duration::from_secs(20))
     );
     assert_eq!(config.auto_compaction, AutoCompaction::Off);
     assert_eq!(
         (config.compaction_batch_limit, config.compaction_sleep_interval),
         (1000, Duration::from_millis(10))
     );
-    assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
+    assert_eq!(config.watch_progress_notify_interval, Duration::from_mins(10));
     assert_eq!(config.warning_apply_duration, Duration::from_millis(100));
     assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
     assert!(config.cors.is_empty() && config.host_whitelist.is_empty());
@@ -89,10 +89,10 @@ fn flags_set_their_fields() {
         (&["--experimental-initial-corrupt-check=true"], |c| c.initial_corrupt_check),
         (&["--experimental-initial-corrupt-check"], |c| c.initial_corrupt_check),
         (&["--feature-gates=CompactHashCheck=true"], |c| {
-            c.compact_hash_check_time == Duration::from_secs(60)
+            c.compact_hash_check_time == Duration::from_mins(1)
         }),
         (&["--experimental-compact-hash-check-enabled=true"], |c| {
-            c.compact_hash_check_time == Duration::from_secs(60)
+            c.compact_hash_check_time == Duration::from_mins(1)
         }),
         (
             &[
@@ -111,7 +111,7 @@ fn flags_set_their_fields() {
         (&["--max-learners=3"], |c| c.max_learners == 3),
         (&["--metrics=extensive"], |c| c.extensive_metrics),
         (&["--metrics=basic"], |c| !c.extensive_metrics),
-        (&["--corrupt-check-time=1m"], |c| c.corrupt_check_time == Duration::from_secs(60)),
+        (&["--corrupt-check-time=1m"], |c| c.corrupt_check_time == Duration::from_mins(1)),
         (&["--compaction-batch-limit=7"], |c| c.compaction_batch_limit == 7),
         (&["--compaction-batch-limit=0"], |c| c.compaction_batch_limit == 1000),
         (&["--compaction-sleep-interval=7ms"], |c| {
@@ -158,12 +158,12 @@ fn flags_set_their_fields() {
 #[test]
 fn automatic_compaction_takes_hours_durations_and_revisions() {
     let compaction = |args: &[&str]| config_of(args).auto_compaction;
-    let hours = |n: u64| AutoCompaction::Periodic(Duration::from_secs(n * 3600));
+    let hours = |n: u64| AutoCompaction::Periodic(Duration::from_hours(n));
     assert_eq!(compaction(&["--auto-compaction-retention=1h"]), hours(1));
     assert_eq!(compaction(&["--auto-compaction-retention=5"]), hours(5));
     assert_eq!(
         compaction(&["--auto-compaction-retention=5m"]),
-        AutoCompaction::Periodic(Duration::from_secs(300))
+        AutoCompaction::Periodic(Duration::from_mins(5))
     );
     assert_eq!(
         compaction(&["--auto-compaction-retention=0", "--auto-compaction-mode=revision"]),
@@ -346,7 +346,7 @@ fn auth_flags_are_parsed() {
         sign_method: "ES256".into(),
         private_key: Some("k.pem".into()),
         public_key: None,
-        ttl: Duration::from_secs(3600),
+        ttl: Duration::from_hours(1),
     };
     assert_eq!((&config.auth.tokens, config.auth.bcrypt_cost), (&TokenType::Jwt(expected), 4));
     assert_eq!(notice_fields(&config, "ignoring an unknown option of --auth-token"), ["colour"]);

@@ -176,7 +176,7 @@ fn consecutive_files(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
         )));
     }
     if let Some([(_, before), (_, after)]) =
-        files.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1)
+        files.array_windows().find(|[(before, _), (after, _)]| after - before != 1)
     {
         return Err(Fault::new(format!(
             "a WAL file is missing between {} and {}",

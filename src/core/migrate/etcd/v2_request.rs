@@ -63,10 +63,7 @@ impl Request {
 
     /// The name and client URLs that this request publishes for a member, if it does so.
     pub fn member_attributes(&self) -> Option<(MemberId, MemberJson)> {
-        let id = str::from_utf8(&self.path)
-            .ok()?
-            .strip_prefix("/0/members/")?
-            .strip_suffix("/attributes")?;
+        let id = str::from_utf8(&self.path).ok()?.strip_circumfix("/0/members/", "/attributes")?;
         parse_id(id).zip(MemberJson::parse(&self.value)).filter(|_| self.method == "PUT")
     }
 }

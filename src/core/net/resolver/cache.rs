@@ -27,7 +27,7 @@ pub(super) const MAX_THREADS: usize = 16;
 const STACK_BYTES: usize = 512 << 10;
 /// Initial and maximum pause after a write of the address file. It doubles with each write, which
 /// bounds the flash wear from answers that keep changing.
-const SAVE_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(600));
+const SAVE_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_mins(10));
 /// Minimum pause after a failed write of the address file.
 const SAVE_RETRY: Duration = Duration::from_secs(30);
 

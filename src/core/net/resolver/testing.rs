@@ -49,7 +49,7 @@ pub fn response(query: &[u8], answers: Vec<ResourceRecord<'static>>) -> Vec<u8> 
 pub fn until(mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < Duration::from_secs(60), "timed out");
+        assert!(began.elapsed() < Duration::from_mins(1), "timed out");
         thread::sleep(Duration::from_millis(1));
     }
 }

@@ -18,7 +18,7 @@ use crate::error::Fault;
 use crate::host::{MIN_VALID_UNIX_TIME, unix_time};
 use crate::pending_file::PendingFile;
 
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 /// Returns `tls`, with a self-signed certificate filled in if it enables auto TLS and names no
 /// certificate.

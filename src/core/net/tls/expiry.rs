@@ -24,7 +24,7 @@ const DAY_SECS: i64 = 24 * 3600;
 /// How long before its expiry a certificate is reported, in seconds.
 const WARNING_PERIOD_SECS: i64 = 30 * DAY_SECS;
 /// How often the files and the clock are checked when no handshake triggers a reload.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 static MONITOR: Mutex<Option<Monitor>> = Mutex::new(None);
 

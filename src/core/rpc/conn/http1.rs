@@ -35,7 +35,7 @@ use crate::rpc::service::{
 };
 
 /// How long a request's headers may take, which also limits the idle time between requests.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
+const HEADER_TIMEOUT: Duration = Duration::from_mins(1);
 /// Size of hyper's buffer, which limits a request's headers.
 const MAX_BUFFER_BYTES: usize = 64 * 1024;
 /// Most bytes per read. hyper doubles its buffer after a read that fills 16 KiB, and keeps it.

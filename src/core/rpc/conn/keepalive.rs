@@ -58,9 +58,9 @@ impl Keepalive {
 /// Number of early PINGs that are tolerated. Each timely PING forgives one.
 const MAX_STRIKES: u32 = 2;
 /// Minimum time between the PINGs of a client with no open call.
-const IDLE_MIN_TIME: Duration = Duration::from_secs(2 * 3600);
+const IDLE_MIN_TIME: Duration = Duration::from_hours(2);
 /// The value that grpc-go substitutes for a minimum time of zero.
-const DEFAULT_MIN_TIME: Duration = Duration::from_secs(5 * 60);
+const DEFAULT_MIN_TIME: Duration = Duration::from_mins(5);
 
 /// The GOAWAY debug data for a client that pings too often. gRPC clients match on it and double
 /// their ping interval.

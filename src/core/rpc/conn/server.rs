@@ -23,7 +23,7 @@ use crate::rpc::service::Peer;
 /// The HTTP/2 connection preface (RFC 9113 §3.4). No HTTP/1.1 request starts with it.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// How long a client may take to send enough bytes to identify its protocol.
-const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
+const DETECTION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -181,7 +181,7 @@ fn shutdown_lingers_until_the_client_closes() {
     client.call(&rig, "Echo", b"the last word");
     let connections = rig.connections.clone();
     let stopped =
-        rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(60)).await });
+        rig.executor.spawn(async move { connections.shutdown(Duration::from_mins(1)).await });
     rig.settle();
     // Acknowledge the PING that follows the first GOAWAY.
     client.write(&rig, frame(6, 1, 0, b"leaving?"));
@@ -202,14 +202,14 @@ fn draining_connection_closes_with_its_last_stream() {
     client.call(&rig, "Wait", b"");
     let connections = rig.connections.clone();
     let stopped =
-        rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(3600)).await });
+        rig.executor.spawn(async move { connections.shutdown(Duration::from_hours(1)).await });
     rig.settle();
     client.write(&rig, frame(6, 1, 0, b"leaving?"));
-    rig.advance(Duration::from_secs(60));
+    rig.advance(Duration::from_mins(1));
     assert!(!stopped.is_finished());
     client.write(&rig, frame(3, 0, 1, &[0, 0, 0, 8]));
     // Let the linger timeout pass.
-    rig.advance(Duration::from_secs(60));
+    rig.advance(Duration::from_mins(1));
     assert!(stopped.is_finished());
 }
 
@@ -441,7 +441,7 @@ fn keepalive_drops_only_silent_clients() {
     let rig = Rig::with(keepalive.clone());
     let client = rig.client();
     for _ in 0..10 {
-        rig.advance(Duration::from_secs(60));
+        rig.advance(Duration::from_mins(1));
     }
     assert!(
         client.ended.lock().unwrap().is_none(),

@@ -242,7 +242,7 @@ fn pin_counts_the_files_of_a_past_burst_by_their_use() {
             wal.append(None, &[entry(1, index, entry_bytes)]).unwrap();
             wal.seal().unwrap();
             wal.release(Index(index));
-            clock.advance(std::time::Duration::from_secs(60));
+            clock.advance(std::time::Duration::from_mins(1));
             run_file_jobs(&mut wal);
         }
         pin.get().bytes / SEGMENT

@@ -143,17 +143,17 @@ fn assert_truncated_at_tear(sample: &Unsynced, torn: Vec<u8>, case: &str) {
     let Unsynced { disk, whole, frames, .. } = sample;
     let disk = disk.fork();
     let kept = frames
-        .windows(2)
-        .take_while(|frame| torn[frame[0]..frame[1]] == whole[frame[0]..frame[1]])
+        .array_windows()
+        .take_while(|&&[start, end]| torn[start..end] == whole[start..end])
         .count() as u64;
     disk.set_bytes(&segment(1), torn);
     let (mut wal, recovered) = reopen(&disk).unwrap_or_else(|fault| panic!("{fault}: {case}"));
     assert_eq!(indexes(&recovered), sequence(2 + kept), "{case}");
     assert_eq!(recovered.may_have_lost, MAX_UNSYNCED);
     let left = disk.bytes(&segment(1));
-    let is_left = |frame: &[usize]| left[frame[0]..frame[1]] == whole[frame[0]..frame[1]];
+    let is_left = |&[start, end]: &[usize; 2]| left[start..end] == whole[start..end];
     assert!(
-        !frames.windows(2).skip(kept as usize).any(is_left),
+        !frames.array_windows().skip(kept as usize).any(is_left),
         "{case}: a truncated frame was not zeroed"
     );
     // A new frame with the length of a truncated one ends where that one ended.

@@ -39,7 +39,7 @@ fn expired_segments_are_reused_instead_of_allocating() {
     let mut wal = retaining(&host);
     assert_eq!(fill(&mut wal, &host, 2), 3);
     for _ in 0..10 {
-        clock.advance(Duration::from_secs(300));
+        clock.advance(Duration::from_mins(5));
         assert_eq!(fill(&mut wal, &host, 1), 3);
     }
 }
@@ -121,7 +121,7 @@ fn ready_spares_cause_no_further_allocation() {
     wal.set_idle(true);
     let files = fill(&mut wal, &host, 3);
     for _ in 0..10 {
-        clock.advance(Duration::from_secs(300));
+        clock.advance(Duration::from_mins(5));
         assert_eq!(fill(&mut wal, &host, 1), files);
     }
 }

@@ -51,7 +51,7 @@ mod tests {
     fn urgency_ends_a_rest_and_prevents_the_next() {
         let pace = Pace::default();
         thread::scope(|scope| {
-            let helper = scope.spawn(|| (0..16).for_each(|_| pace.rest(Duration::from_secs(3600))));
+            let helper = scope.spawn(|| (0..16).for_each(|_| pace.rest(Duration::from_hours(1))));
             pace.set_urgent(true, helper.thread());
             assert!(helper.join().is_ok());
         });

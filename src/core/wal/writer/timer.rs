@@ -10,7 +10,7 @@ use crate::host::Clock;
 
 /// A WAL sync that takes at least this long is slow. It is etcd's threshold.
 pub(crate) const SLOW_SYNC: Duration = Duration::from_secs(1);
-const SLOW_SYNC_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const SLOW_SYNC_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Times one operation at a time. Only the WAL thread starts and stops it; any thread may read it.
 pub(crate) struct SyncTimer {

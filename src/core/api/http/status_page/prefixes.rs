@@ -50,8 +50,7 @@ pub fn is_readable(prefix: &str, may_read: &MayRead) -> bool {
 
 /// Whether `prefix` is the directory of a built-in resource or of an API group.
 fn is_kubernetes_type(prefix: &str) -> bool {
-    let Some(directory) = prefix.strip_prefix("/registry/").and_then(|rest| rest.strip_suffix('/'))
-    else {
+    let Some(directory) = prefix.strip_circumfix("/registry/", '/') else {
         return false;
     };
     KUBERNETES_DIRECTORIES.split(' ').any(|known| known == directory) || is_api_group(directory)

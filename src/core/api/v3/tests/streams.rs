@@ -337,6 +337,6 @@ fn snapshot_download_without_a_permit_times_out() {
         })
         .await;
         assert_eq!(call.status(), Status::from(Error::TooManyRequests).code.digits());
-        assert!(timers.now() >= Duration::from_secs(300));
+        assert!(timers.now() >= Duration::from_mins(5));
     });
 }

@@ -16,8 +16,7 @@ const MAX_LISTED_NAMES: usize = 16;
 /// `VerifyHostname` does. The common name does not count.
 pub fn verify_hostname(certificate: &CertificateDer<'_>, host: &str) -> Result<(), Rejection> {
     let certificate = Certificate::parse(certificate)?;
-    let unbracketed =
-        host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let unbracketed = host.strip_circumfix('[', ']').unwrap_or(host);
     let address = unbracketed.parse().ok().map(|address: IpAddr| address.to_canonical());
     let names = certificate.alternative_names();
     let is_match = |name: &GeneralName<'_>| match (name, address) {

@@ -38,7 +38,7 @@ fn is_valid_scheme(scheme: &str) -> bool {
 fn is_valid_authority(authority: &str) -> bool {
     let (user, rest) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (host, port) = rest.rsplit_once(':').filter(|_| !rest.ends_with(']')).unwrap_or((rest, ""));
-    let is_valid_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    let is_valid_host = match host.strip_circumfix('[', ']') {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),
         None => is_alphanumeric_or(host, b"-._~!$&'()*+,;="),
     };
