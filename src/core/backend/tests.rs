@@ -4,6 +4,7 @@
 //! LMDB may crash the process, so the cases run in a child process that records its progress in a
 //! file. `DAMAGE_SEED` selects the cases, and `DAMAGE_CASES` sets the number of bit flips per page.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -321,9 +322,7 @@ fn use_with_corrupt_branch(backend: &Backend, path: &Path, rng: SimRandom) {
         };
         file.write_all_at(&[rng.index(256) as u8], meta.main.root * meta.page_bytes + at).unwrap();
     }
-    assert!(
-        matches!(backend.write(|writer| writer.delete(Table::Row, &key(7))), Err(WriteError::Fault(fault)) if fault.is_corruption())
-    );
+    assert_matches!(backend.write(|writer| writer.delete(Table::Row, &key(7))), Err(WriteError::Fault(fault)) if fault.is_corruption());
     assert!(backend.defragment(&|| false, &|| false).is_err_and(|fault| fault.is_corruption()));
     for n in 0..300 {
         match backend.reader().unwrap().get(Table::Row, &key(n)) {

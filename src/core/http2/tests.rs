@@ -1,5 +1,6 @@
 //! Tests of the server side: valid requests, flow control, shutdown and protocol errors.
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -271,8 +272,9 @@ fn connection_errors_send_goaway() {
         assert_eq!(error.reason, reason, "{what}: {error}");
         let (kind, _, _, payload) = pair.frames_sent().pop().unwrap();
         assert_eq!((kind, frame::u32_at(&payload, 4)), (kind::GOAWAY, reason.0), "{what}");
-        assert!(
-            matches!(pair.body(id), Poll::Ready(Some(Err(_)))),
+        assert_matches!(
+            pair.body(id),
+            Poll::Ready(Some(Err(_))),
             "{what}: the body reader gets an error"
         );
     }
@@ -435,7 +437,7 @@ fn receive_windows_are_enforced() {
     for stream in [3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 5, 5, 5, 5, 5, 5] {
         pair.send(kind::DATA, 0, stream, &chunk).unwrap();
     }
-    assert!(matches!(pair.body(others[0]), Poll::Ready(Some(Ok(_)))));
+    assert_matches!(pair.body(others[0]), Poll::Ready(Some(Ok(_))));
     // Streams that stay within their own windows can still exceed the connection's.
     let mut pair = Pair::established();
     for stream in [1, 3, 5] {
@@ -461,9 +463,7 @@ fn small_stream_window_binds_once_acknowledged() {
     pair.send(kind::DATA, 0, 1, &[0; 1000]).unwrap();
     pair.send(kind::SETTINGS, flag::ACK, 0, &[]).unwrap();
     pair.frames_sent();
-    assert!(
-        matches!(pair.server.poll_body_within(id, 0, &cx()), Poll::Ready(Some(Ok(body))) if body.len() == 1000)
-    );
+    assert_matches!(pair.server.poll_body_within(id, 0, &cx()), Poll::Ready(Some(Ok(body))) if body.len() == 1000);
     assert!(
         pair.server.poll_body_within(id, 0, &cx()).is_pending() && pair.frames_sent().is_empty()
     );

@@ -135,6 +135,8 @@ async fn within(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use smol::block_on;
 
     use super::*;
@@ -145,9 +147,7 @@ mod tests {
         assert_eq!(found("[::1]:7").unwrap(), "[::1]:7".parse().unwrap());
         assert_eq!(block_on(resolve("[::]:7")).unwrap()[1], "0.0.0.0:7".parse().unwrap());
         // The zone names an interface, which becomes the address's scope id.
-        assert!(
-            matches!(found("[fe80::1%25lo]:7").unwrap(), SocketAddr::V6(addr) if addr.scope_id() != 0)
-        );
+        assert_matches!(found("[fe80::1%25lo]:7").unwrap(), SocketAddr::V6(addr) if addr.scope_id() != 0);
         for invalid in ["localhost", "localhost:x", ":7", "local host:7", "local\0host:7"] {
             assert_eq!(
                 found(invalid).unwrap_err().kind(),

@@ -2,6 +2,7 @@
 
 mod sockets;
 
+use std::assert_matches;
 use std::collections::HashMap;
 use std::io::Cursor;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -45,7 +46,7 @@ impl PeerHandler for Recorder {
     }
 
     fn copy(&self, announced: Message) -> Result<Box<dyn SnapshotSink>, String> {
-        assert!(matches!(announced.body, Body::Snapshot { .. }));
+        assert_matches!(announced.body, Body::Snapshot { .. });
         match self.reject_snapshots {
             Some(why) => Err(why.into()),
             None => Ok(Box::new(Sink {

@@ -1,5 +1,6 @@
 //! Tests of transactions, defragmentation and file handling.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::{fs, io};
@@ -30,7 +31,7 @@ fn batch_is_atomic() {
         w.put(Table::Meta, b"a", b"2")?;
         Err(WriteError::Full("on purpose".into()))
     });
-    assert!(matches!(failed, Err(WriteError::Full(_))));
+    assert_matches!(failed, Err(WriteError::Full(_)));
     drop(backend);
     let backend = Backend::open(&dir.path().join("db"), OPTIONS).unwrap();
     assert_eq!(value(&backend, Table::Meta, b"a").as_deref(), Some(&b"1"[..]));
@@ -71,7 +72,7 @@ fn full_map_is_reported_and_recoverable() {
     let (_dir, backend) = open();
     let filled = (0..100u32)
         .find_map(|n| backend.write(|w| w.put(Table::Row, &n.to_be_bytes(), &[0; 1 << 20])).err());
-    assert!(matches!(filled, Some(WriteError::Full(_))), "{filled:?}");
+    assert_matches!(filled, Some(WriteError::Full(_)));
     backend.write(|w| w.delete(Table::Row, &0u32.to_be_bytes())).unwrap();
     assert_eq!(value(&backend, Table::Row, &0u32.to_be_bytes()), None);
 }
@@ -156,7 +157,7 @@ fn failed_swap_keeps_rows() {
     backend.write(|w| w.put(Table::Row, b"k", b"v")).unwrap();
     assert!(backend.swap_in(&dir.path().join("not there"), backend.ledger().unwrap()).is_err());
     assert!(backend.reader().is_err());
-    assert!(matches!(backend.write(|_| Ok(())), Err(WriteError::Fault(_))));
+    assert_matches!(backend.write(|_| Ok(())), Err(WriteError::Fault(_)));
     assert!(backend.defragment(&|| false, &|| false).is_err());
     assert!(backend.size().is_err());
     drop(backend);
@@ -177,7 +178,7 @@ fn installed_file_reopens_while_old_one_is_read() {
     // Simulates a map that was too small while both files were mapped.
     new.options.map_bytes *= 2;
     let full = new.write(|_| Err(WriteError::Full("on purpose".into())));
-    assert!(matches!(full, Err(WriteError::Full(_))), "{full:?}");
+    assert_matches!(full, Err(WriteError::Full(_)));
     assert_eq!(new.map_bytes().unwrap(), 2 * OPTIONS.map_bytes, "the file was reopened");
     assert_eq!(value(&new, Table::Row, b"k").as_deref(), Some(&b"new"[..]));
     assert_eq!(value(&old, Table::Row, b"k").as_deref(), Some(&b"old"[..]));

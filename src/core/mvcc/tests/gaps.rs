@@ -1,5 +1,7 @@
 //! Reads and watches around the revisions that were skipped after a power cut.
 
+use std::assert_matches;
+
 use super::*;
 use crate::mvcc::watch::{Delivery, NewWatch, WatchHub};
 
@@ -30,7 +32,7 @@ fn is_readable(store: &Store, revision: i64) -> bool {
     let txn = TxnRequest { success: vec![reading(revision)], ..TxnRequest::default() };
     assert_eq!(store.read_txn(&txn).unwrap().err(), error, "a transaction at {revision}");
     assert_eq!(store.hash_kv(revision).unwrap().err(), error, "a hash at {revision}");
-    assert!(matches!(error, None | Some(Error::Compacted)), "{error:?} at {revision}");
+    assert_matches!(error, None | Some(Error::Compacted), "at {revision}");
     error.is_none()
 }
 
@@ -39,7 +41,7 @@ fn watched(store: &Arc<Store>, start_revision: i64) -> Result<Vec<i64>, i64> {
     let hub = WatchHub::for_limit(None, store.clone(), store.current());
     let mut stream = hub.open_stream();
     stream.create(&NewWatch { key: "a".into(), start_revision, ..NewWatch::default() });
-    assert!(matches!(stream.pop(), Some(Delivery::Created { .. })));
+    assert_matches!(stream.pop(), Some(Delivery::Created { .. }));
     while let Some(catch_up) = stream.catch_up() {
         stream.finish_catch_up(catch_up.read()).unwrap();
     }

@@ -2,6 +2,8 @@
 //!
 //! `SEED=n` replays one run; `RUNS=n` sets the number of runs.
 
+use std::assert_matches;
+
 use super::model::{Model, Write, in_range};
 use super::*;
 
@@ -340,7 +342,7 @@ impl Run {
                 checkpoint.write(writer)?;
                 Err(WriteError::Full("on purpose".into()))
             });
-            assert!(matches!(failed, Err(WriteError::Full(_))));
+            assert_matches!(failed, Err(WriteError::Full(_)));
             if self.rng.one_in(2) {
                 return;
             }

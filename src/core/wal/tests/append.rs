@@ -1,5 +1,7 @@
 //! Appending, reading back, replacing, recycling, full disks and failed syncs.
 
+use std::assert_matches;
+
 use super::*;
 use crate::host::Disk;
 
@@ -322,7 +324,7 @@ fn append_on_full_disk_can_be_retried() {
         index += 1;
     }
     assert!(index > 2);
-    assert!(matches!(wal.append(None, &[entry(1, index, 700)]), Err(AppendError::Full)));
+    assert_matches!(wal.append(None, &[entry(1, index, 700)]), Err(AppendError::Full));
     assert_eq!(wal.last(), id(1, index - 1));
     assert_eq!(disk.list(dir()).unwrap(), ["0000000000000001.wal"], "the partial file is removed");
     let copy = disk.fork();
@@ -360,7 +362,7 @@ fn refused_write_keeps_spare() {
     for (index, len) in [(2, 600), (3, 600)] {
         let reserve = wal.reserve_bytes();
         disk.set_refuses_writes(true);
-        assert!(matches!(wal.append(None, &[entry(1, index, len)]), Err(AppendError::Full)));
+        assert_matches!(wal.append(None, &[entry(1, index, len)]), Err(AppendError::Full));
         assert_eq!((wal.reserve_bytes(), wal.last()), (reserve, id(1, index - 1)));
         disk.set_refuses_writes(false);
         wal.append(None, &[entry(1, index, len)]).unwrap();
@@ -434,7 +436,7 @@ fn failed_sync_stops_appends() {
             "{fault}"
         );
         let before = disk.counts();
-        assert!(matches!(wal.append(None, &[entry(1, 2, 700)]), Err(AppendError::Fault(_))));
+        assert_matches!(wal.append(None, &[entry(1, 2, 700)]), Err(AppendError::Fault(_)));
         assert_eq!(disk.counts(), before, "no second try");
     }
 }

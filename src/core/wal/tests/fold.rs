@@ -1,5 +1,7 @@
 //! Sparse segments are folded without loss.
 
+use std::assert_matches;
+
 use super::*;
 use crate::host::Disk;
 use crate::host::sim::FlashPages;
@@ -155,7 +157,7 @@ fn nearly_full_disk_is_relieved_by_folding_and_leaves_a_reserve_for_recovery() {
         Wal::create(&host, dir(), IDENTITY, LogId::default(), Layout::folding(Options::default()))
             .unwrap();
     disk.set_capacity(Some(0));
-    assert!(matches!(append_up_to(&mut wal, &disk, 300), Err(AppendError::Full)));
+    assert_matches!(append_up_to(&mut wal, &disk, 300), Err(AppendError::Full));
     (2..6).for_each(|term| assert!(wal.append_in_recovery(state(term, 1, 0), &[]).is_ok()));
 }
 

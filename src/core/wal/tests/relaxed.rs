@@ -1,5 +1,7 @@
 //! Relaxed durability: which frames a power cut may lose, and which it may not.
 
+use std::assert_matches;
+
 use super::*;
 use crate::host::Disk;
 use crate::host::sim::SimRandom;
@@ -484,7 +486,7 @@ fn short_write_does_not_hide_later_frames() {
     relaxed(&mut wal, 2, 100);
     disk.set_refuses_writes(true);
     let refused = wal.append_relaxed(Some(state(1, 1, 3)), &[entry(1, 3, 5000)]);
-    assert!(matches!(refused, Err(AppendError::Full)));
+    assert_matches!(refused, Err(AppendError::Full));
     disk.set_refuses_writes(false);
     wal.sync().unwrap();
     (3..8).for_each(|index| strict(&mut wal, index, 100));

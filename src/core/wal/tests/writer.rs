@@ -1,5 +1,6 @@
 //! The WAL thread: batching, reports, and its behaviour on a full or failing disk.
 
+use std::assert_matches;
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -176,7 +177,7 @@ fn full_disk_stalls_until_release() {
             other => break other,
         }
     };
-    assert!(matches!(stalled, Report::Stalled), "{stalled:?}");
+    assert_matches!(stalled, Report::Stalled);
     assert!(last > 4);
     writer.submit(batch(vec![entry(1, last + 1, 700)]));
     writer.release(Index(last - 1));
@@ -195,12 +196,12 @@ fn run_is_synced_before_stalling() {
     writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 9)] });
     assert_eq!(synced(&reports).last, id(1, 1));
     let ticket = writer.submit_relaxed(batch(vec![entry(1, 2, 9)]));
-    assert!(matches!(reports.recv().unwrap(), Report::Written(written) if written == ticket));
+    assert_matches!(reports.recv().unwrap(), Report::Written(written) if written == ticket);
     assert!(reports.try_recv().is_err());
     disk.set_capacity(Some(0));
     writer.submit_relaxed(batch(vec![entry(1, 3, 9000)]));
     assert_eq!(synced(&reports).last, id(1, 2));
-    assert!(matches!(reports.recv().unwrap(), Report::Stalled));
+    assert_matches!(reports.recv().unwrap(), Report::Stalled);
     assert_eq!(writer.close(), Index(2));
     disk.power_cut();
     assert_eq!(open(&next_host(&disk, 2), 0).unwrap().1.last, id(1, 2));
@@ -216,7 +217,7 @@ fn relaxed_batches_sync_on_request_or_with_strict_batch() {
     let before = disk.counts().syncs;
     let relaxed = |index| {
         let ticket = writer.submit_relaxed(batch(vec![entry(1, index, 9)]));
-        assert!(matches!(reports.recv().unwrap(), Report::Written(written) if written == ticket));
+        assert_matches!(reports.recv().unwrap(), Report::Written(written) if written == ticket);
     };
     relaxed(2);
     relaxed(3);
@@ -240,7 +241,7 @@ fn full_disk_is_retried() {
     let (writer, reports) = start(create(&host, SMALL));
     disk.set_capacity(Some(0));
     writer.submit(batch((1..=9).map(|index| entry(1, index, 700)).collect()));
-    assert!(matches!(reports.recv().unwrap(), Report::Stalled));
+    assert_matches!(reports.recv().unwrap(), Report::Stalled);
     disk.set_capacity(None);
     assert_eq!(durable(&reports, 1).last, id(1, 9));
 }
@@ -251,7 +252,7 @@ fn close_returns_on_full_disk() {
     let (writer, reports) = start(create(&host, SMALL));
     disk.set_capacity(Some(0));
     writer.submit(batch((1..=9).map(|index| entry(1, index, 700)).collect()));
-    assert!(matches!(reports.recv().unwrap(), Report::Stalled));
+    assert_matches!(reports.recv().unwrap(), Report::Stalled);
     writer.close();
     disk.power_cut();
     assert_eq!(open(&host, 0).unwrap().1.last, LogId::default());

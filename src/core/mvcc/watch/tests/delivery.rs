@@ -1,5 +1,7 @@
 //! Event delivery: batching, filters, wakeups and catch-up of unsynced watchers.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -118,10 +120,10 @@ fn matching_events_wake_the_task_once() {
     history.commit(&hub, &[put("a")]);
     history.commit(&hub, &[put("a")]);
     assert_eq!(woken.times(), 1);
-    assert!(matches!(
+    assert_matches!(
         stream.poll_next(&mut Context::from_waker(&waker)),
         Poll::Ready(Delivery::Events(_))
-    ));
+    );
 }
 
 #[test]
