@@ -207,6 +207,12 @@ impl DataDir {
     }
 }
 
+/// The places where k3s's `server/db` may be, given that directory, `server` or k3s's data
+/// directory. An operator may name any of them, or a copy.
+pub(crate) fn k3s_db_dirs(named: &Path) -> [PathBuf; 3] {
+    ["", "db", "server/db"].map(|below| named.join(below))
+}
+
 fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }

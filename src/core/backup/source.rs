@@ -15,7 +15,7 @@ use super::names::{BackupFile, describe_state};
 use super::target::STANDARD_STREAM;
 use super::timeline::{Opened, Requester, Selection, Timeline};
 use crate::config::{Env, lossless};
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, k3s_db_dirs};
 use crate::error::Fault;
 use crate::host::retry_as_owner;
 use crate::pending_file::parent;
@@ -25,8 +25,6 @@ use crate::plural::counted;
 pub const K3S_COPIES: [&str; 2] = ["bramble-backup.db.gz", "bramble-backup.db.gz.age"];
 /// The text file beside that snapshot. One of its lines is `File: NAME`.
 pub const K3S_NOTE: &str = "bramble-backup.txt";
-/// Where a copy of k3s's `db`, `server` or data directory has that snapshot.
-const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
 
 /// Where a state comes from.
 pub enum Source {
@@ -82,7 +80,7 @@ impl Source {
     /// later file counts.
     pub fn k3s_copy_in(copy: &Path) -> Option<Source> {
         let mut found = Vec::new();
-        for dir in K3S_DIRS.map(|dir| copy.join(dir)) {
+        for dir in k3s_db_dirs(copy) {
             let note = std::fs::read_to_string(dir.join(K3S_NOTE)).unwrap_or_default();
             for name in K3S_COPIES {
                 let is_named = note.lines().any(|line| line.strip_prefix("File: ") == Some(name));

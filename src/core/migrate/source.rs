@@ -12,12 +12,9 @@ use crate::backup::{
     open_unpacked,
 };
 use crate::config::Config;
-use crate::data_dir::{DataDir, MEMBER};
+use crate::data_dir::{DataDir, MEMBER, k3s_db_dirs};
 use crate::error::{Fault, FaultKind};
 use crate::server::offline::check_stopped;
-
-/// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
-const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
 
 /// The kind of a source, and its path.
 pub(super) enum Location {
@@ -61,7 +58,7 @@ impl Location {
         if DataDir::find(dir).member == dir {
             return Ok(Location::EtcdDirectory(dir.to_owned()));
         }
-        for k3s in K3S_DIRS.map(|below| dir.join(below)) {
+        for k3s in k3s_db_dirs(dir) {
             let sqlite = k3s.join("state.db");
             let etcd = k3s.join("etcd");
             match (sqlite.exists(), is_etcd(&etcd)) {
