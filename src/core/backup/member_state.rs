@@ -5,20 +5,14 @@ use std::path::Path;
 use super::Progress;
 use super::input::Backup;
 use crate::error::Fault;
-use crate::server::StateView;
 use crate::server::offline::{Condition, Salvage, StoppedMember, Verified};
 
 /// A stopped member's state. No server can open the member while this value exists.
 pub struct MemberState {
-    pub revision: i64,
-    /// Number of live keys.
-    pub keys: usize,
-    /// The defect that made a salvage necessary; `None` if the files are intact.
-    pub corruption: Option<String>,
-    /// The data that is or may be missing, one phrase per loss. Even an intact member may have lost
-    /// writes at a power cut.
-    pub losses: Vec<String>,
-    view: StateView,
+    /// Even an intact member may have losses, from a power cut.
+    pub newest: Salvage,
+    /// The corruption that made a salvage necessary; `None` if the files are intact.
+    pub defect: Option<Fault>,
     /// Declared last, because it must outlive the view.
     _member: StoppedMember,
 }
@@ -27,7 +21,7 @@ impl MemberState {
     /// Reads `dir`, a data directory or a `member` directory. A salvage needs space in `scratch`.
     pub fn read(dir: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<MemberState, Fault> {
         let mut member = StoppedMember::open(dir, wal_dir, scratch)?;
-        let (Salvage { stats, view, losses, .. }, corruption) = match member.inspect()? {
+        let (newest, defect) = match member.inspect()? {
             Condition::Intact(Verified { stats, view, notes, .. }) if notes.is_empty() => {
                 (Salvage { stats, view, losses: Vec::new(), has_peers: false }, None)
             }
@@ -36,21 +30,14 @@ impl MemberState {
                 drop(verified);
                 (member.salvage(false)?, None)
             }
-            Condition::Corrupt { defect, salvage } => (salvage, Some(defect.diagnosis())),
+            Condition::Corrupt { defect, salvage } => (salvage, Some(defect)),
             Condition::Lost(fault) => return Err(Fault::new(fault.diagnosis())),
         };
-        Ok(MemberState {
-            revision: stats.current,
-            keys: stats.keys,
-            corruption,
-            losses,
-            view,
-            _member: member,
-        })
+        Ok(MemberState { newest, defect, _member: member })
     }
 
     /// Exports the state to an unnamed file in `scratch`, and releases the member.
     pub fn into_backup(self, scratch: &Path, progress: Progress<'_>) -> Result<Backup, Fault> {
-        Backup::of_view(self.view, scratch, progress)
+        Backup::of_view(self.newest.view, scratch, progress)
     }
 }

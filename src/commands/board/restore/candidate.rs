@@ -231,16 +231,17 @@ impl Candidate {
     fn other_store(dir: &Path, reader: &Reader) -> Result<Candidate> {
         let state =
             with_elapsed("Reading the store", || MemberState::read(dir, None, &reader.scratch))?;
-        let contents = Contents { revision: state.revision, keys: state.keys };
+        let contents =
+            Contents { revision: state.newest.stats.current, keys: state.newest.stats.keys };
         let mut lines =
             vec![format!("Restoring: the store in {}, {}", dir.display(), describe(contents))];
         lines.extend(
             state
-                .corruption
+                .defect
                 .iter()
-                .map(|cause| format!("It is corrupt, and was salvaged: {cause}")),
+                .map(|defect| format!("It is corrupt, and was salvaged: {}", defect.diagnosis())),
         );
-        lines.extend(state.losses.iter().map(|loss| format!("Lost: {loss}")));
+        lines.extend(state.newest.losses.iter().map(|loss| format!("Lost: {loss}")));
         lines.push("Lost: all writes that only the present store has".into());
         let mut checked = with_progress(|progress| {
             Checked::new(state.into_backup(&reader.scratch, progress)?, progress)

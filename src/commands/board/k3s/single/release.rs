@@ -65,8 +65,8 @@ pub fn read_store(node: &Node) -> Result<Backup> {
     let state = with_elapsed("Reading the store", || {
         MemberState::read(&config.data_dir, config.wal_dir.as_deref(), &scratch)
     })?;
-    if let Some(cause) = &state.corruption {
-        return Err(failure(format!("Bramble's store is damaged: {cause}")));
+    if let Some(defect) = &state.defect {
+        return Err(failure(format!("Bramble's store is damaged: {}", defect.diagnosis())));
     }
     Ok(with_progress(|progress| state.into_backup(&scratch, progress))?)
 }
