@@ -19,6 +19,7 @@ use super::histories::{Found, Histories, related_chains};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
+use crate::board::machine::store::Store;
 use crate::board::model::backups::k3s_copy;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, Unit};
@@ -98,8 +99,8 @@ impl Candidate {
     /// Describes the present state, the chosen one and the losses.
     pub fn describe(&self, present: &Present) -> Plan {
         let fate = match present {
-            Present::Missing | Present::Salvaged(_) => "",
-            Present::Intact(contents) if contents.keys > 0 => {
+            Present::Found(Store::Missing | Store::Unfinished) | Present::Salvaged(_) => "",
+            Present::Found(Store::Intact(store)) if store.keys > 0 => {
                 ". It will be moved aside, and restoring that directory takes you back."
             }
             _ => ". It will be moved aside, not deleted.",
@@ -220,7 +221,8 @@ impl Candidate {
                 "Note: this backup's log has later writes. To restore them too, add --at {end}"
             ));
         }
-        if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
+        if matches!(present, Present::Found(Store::Corrupt { contents, .. }) if contents.revision > revision)
+        {
             candidate.lines.push(
                 "Note: a salvage of the present store is newer. To use it, name no file.".into(),
             );
@@ -255,7 +257,7 @@ impl Candidate {
 
     fn present_store(present: &Present, service: &Service) -> Result<Option<Candidate>> {
         let (contents, losses) = match present {
-            Present::Corrupt { contents, losses, .. }
+            Present::Found(Store::Corrupt { contents, losses, .. })
             | Present::RolledForward { contents, losses } => (
                 *contents,
                 if losses.is_empty() { vec!["nothing".to_owned()] } else { losses.clone() },
@@ -263,13 +265,13 @@ impl Candidate {
             Present::Salvaged(contents) => {
                 (*contents, vec!["what the interrupted run has reported".to_owned()])
             }
-            Present::Intact(_) => {
+            Present::Found(Store::Intact(_)) => {
                 return report_nothing_to_restore(present, service).map(|()| None);
             }
-            Present::Missing => {
+            Present::Found(Store::Missing | Store::Unfinished) => {
                 return Err(failure("there is no store to salvage").remedy("Name a backup"));
             }
-            Present::Unreadable(why) => {
+            Present::Found(Store::Unreadable(why)) => {
                 return Err(failure(format!("cannot salvage the present store: {why}")));
             }
         };
@@ -325,12 +327,12 @@ fn suggest_going_back(histories: Histories<'_>, request: &RestoreArgs) {
 
 fn describe_present(present: &Present) -> String {
     let state = match present {
-        Present::Missing => "none".into(),
+        Present::Found(Store::Missing | Store::Unfinished) => "none".into(),
         Present::Salvaged(_) => "moved aside by an interrupted restore".into(),
         Present::RolledForward { .. } => "corrupt, but its WAL continues its last backup".into(),
-        Present::Unreadable(why) => format!("unreadable: {why}"),
-        Present::Intact(contents) => format!("intact, {}", describe(*contents)),
-        Present::Corrupt { contents, cause, .. } => {
+        Present::Found(Store::Unreadable(why)) => format!("unreadable: {why}"),
+        Present::Found(Store::Intact(store)) => format!("intact, {}", describe(store.contents())),
+        Present::Found(Store::Corrupt { contents, cause, .. }) => {
             format!("corrupt, {} can be salvaged: {cause}", describe(*contents))
         }
     };
@@ -371,7 +373,7 @@ fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs
 fn suggest_salvage(error: CommandError, present: &Present, service: &Service) -> CommandError {
     let dir = shell_word(&service.config.data_dir);
     let remedy = format!("To use only a salvage of the present store: sudo bramble restore {dir}");
-    if matches!(present, Present::Corrupt { .. } | Present::Salvaged(_)) {
+    if matches!(present, Present::Found(Store::Corrupt { .. }) | Present::Salvaged(_)) {
         error.remedy(remedy)
     } else {
         error

@@ -118,8 +118,8 @@ impl Histories<'_> {
     /// The board's knowledge. A store that has gone back must not be preferred to the history that
     /// it has left.
     pub fn requester(self) -> Requester {
-        let needs_repair = !matches!(self.present, Present::Intact(_))
-            && !matches!(self.ledger.origin(), Origin::Reverted { .. });
+        let needs_repair =
+            !self.present.is_intact() && !matches!(self.ledger.origin(), Origin::Reverted { .. });
         let written =
             self.ledger.last_among(self.timeline.chains.iter().map(|chain| &chain.full)).cloned();
         Requester { written, is_damaged: needs_repair, ..Requester::of(self.config, self.ledger) }
@@ -178,11 +178,7 @@ impl Histories<'_> {
     /// A salvage is better than nothing, whereas an intact store is what the operator wants
     /// replaced.
     fn without_backup(self, store: Option<&Incumbent<'_>>) -> Found {
-        if store.is_some() && !matches!(self.present, Present::Intact(_)) {
-            Found::Store
-        } else {
-            Found::Nothing
-        }
+        if store.is_some() && !self.present.is_intact() { Found::Store } else { Found::Nothing }
     }
 
     /// Lists the present store and the histories, and returns the one that the operator chooses.

@@ -35,12 +35,11 @@ mod text;
 use std::fs;
 
 use bramble_core::backup::{
-    At, BackupFile, Contents, Destination, Identities, Ledger, Source, Staging, Timeline,
-    scratch_dir,
+    At, BackupFile, Destination, Identities, Ledger, Source, Staging, Timeline, scratch_dir,
 };
 use bramble_core::escape::shell_word;
 
-use super::machine::store::Store;
+use super::machine::store::{Store, Summary};
 use super::model::backups::{back_up, k3s_copy};
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
@@ -140,14 +139,21 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
                 || request.at.is_some() =>
         {
             println_escaped!("Warning: {error}.");
-            (Present::Unreadable("it could not be inspected".into()), Ledger::default())
+            (
+                Present::Found(Store::Unreadable("it could not be inspected".into())),
+                Ledger::default(),
+            )
         }
         inspected => inspected?,
     };
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
-        let is_empty =
-            matches!(present, Present::Missing | Present::Intact(Contents { keys: 0, .. }));
+        let is_empty = matches!(
+            present,
+            Present::Found(
+                Store::Missing | Store::Unfinished | Store::Intact(Summary { keys: 0, .. })
+            )
+        );
         if is_empty
             && request.source.is_none()
             && let Some(dir) = k3s_copy::only_saved_state(service)
@@ -160,7 +166,9 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let is_unfinished = journal.is_unfinished() || operation.is_resumed;
     let is_repeated = is_same || journal.resembles(&source, request);
     match &present {
-        Present::Intact(store) if is_repeated && journal.has_restored(store.revision) => {
+        Present::Found(Store::Intact(store))
+            if is_repeated && journal.has_restored(store.revision) =>
+        {
             // An age names a later moment now, and the owner may mean either.
             if !is_same && matches!(request.moment(), Some(At::Time(_))) {
                 let remedy = format!("First continue it with: {}", pending::restore_line(false));
@@ -169,7 +177,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
             }
             return start_restored(request, &source, service, reader, operation);
         }
-        Present::Intact(_)
+        Present::Found(Store::Intact(_))
             if is_unfinished
                 && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) =>
         {
@@ -189,7 +197,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let made = Candidate::make(&source, timeline, &present, &ledger, request, service, reader);
     if is_search
         && made.is_err()
-        && !matches!(present, Present::Intact(_))
+        && !present.is_intact()
         && let Some(copy) = k3s_copy::find(service)
     {
         println_escaped!(

@@ -19,6 +19,7 @@ use super::candidate::Candidate;
 use super::encryption;
 use super::present::Present;
 use super::source::{Checked, Reader};
+use crate::board::machine::store::Store;
 use crate::board::model::backups::k3s_copy::{self, K3sCopy};
 use crate::board::model::description::Description;
 use crate::board::model::service::Service;
@@ -37,7 +38,7 @@ pub fn prefer(
 ) -> Result<Candidate> {
     let copies = places(&chosen, request).into_iter().filter_map(|dir| K3sCopy::at(&dir, service));
     // An intact store has just lost against the backups, and its own snapshot loses with it.
-    let is_intact = matches!(present, Present::Intact(_));
+    let is_intact = present.is_intact();
     let newest = copies
         .chain(k3s_copy::find(service))
         .filter(|copy| !(is_intact && copy.is_of_present_store))
@@ -107,14 +108,13 @@ fn open(
 ) -> Result<Candidate> {
     let timeline =
         Timeline { destination: Destination::Directory(copy.dir.clone()), chains: Vec::new() };
-    Candidate::file(&timeline, &copy.name, None, &Present::Missing, service, reader).map_err(
-        |error| {
+    Candidate::file(&timeline, &copy.name, None, &Present::Found(Store::Missing), service, reader)
+        .map_err(|error| {
             let command = match chosen.backup {
                 Some(_) => format!("{} --at {}", request.command(), chosen.state.revision),
                 None => format!("sudo bramble restore {}", shell_word(&service.config.data_dir)),
             };
             error
                 .remedy(format!("That file may have the newest state. To do without it: {command}"))
-        },
-    )
+        })
 }

@@ -14,21 +14,10 @@ use crate::terminal::Result;
 
 /// The state of the service's store.
 pub enum Present {
-    Missing,
-    /// No consistent state is left, for this reason.
-    Unreadable(String),
-    Intact(Contents),
-    /// The store is corrupt, and this state can be salvaged from it.
-    Corrupt {
-        contents: Contents,
-        cause: String,
-        losses: Vec<String>,
-    },
+    /// The store as it was found.
+    Found(Store),
     /// The checkpoint is corrupt, but the last backup and the WAL yield this state.
-    RolledForward {
-        contents: Contents,
-        losses: Vec<String>,
-    },
+    RolledForward { contents: Contents, losses: Vec<String> },
     /// An interrupted restore has salvaged this state, and moved the store aside.
     Salvaged(Contents),
 }
@@ -46,14 +35,7 @@ impl Present {
             Store::Missing if config.dirs().staging().exists() && Path::new(SALVAGE).exists() => {
                 Present::Salvaged(reader.open_file(Path::new(SALVAGE))?.contents)
             }
-            Store::Missing | Store::Unfinished => Present::Missing,
-            Store::Unreadable(why) => Present::Unreadable(why),
-            Store::Corrupt { contents, cause, losses, .. } => {
-                Present::Corrupt { contents, cause, losses }
-            }
-            Store::Intact(Summary { revision, keys, .. }) => {
-                Present::Intact(Contents { revision, keys })
-            }
+            store => Present::Found(store),
         };
         Ok((present, ledger))
     }
@@ -65,7 +47,7 @@ impl Present {
         config: &Config,
         reader: &Reader,
     ) -> Result<Present> {
-        if !self.has_losses() && !matches!(self, Present::Unreadable(_)) {
+        if !self.has_losses() && !matches!(self, Present::Found(Store::Unreadable(_))) {
             return Ok(self);
         }
         match reader.roll_forward(source, &config.dirs()) {
@@ -85,17 +67,22 @@ impl Present {
         }
     }
 
+    /// Whether the store has passed verification.
+    pub fn is_intact(&self) -> bool {
+        matches!(self, Present::Found(Store::Intact(_)))
+    }
+
     /// Whether the store can be salvaged, but not in full.
     pub fn has_losses(&self) -> bool {
-        matches!(self, Present::Corrupt { losses, .. } if !losses.is_empty())
+        matches!(self, Present::Found(Store::Corrupt { losses, .. }) if !losses.is_empty())
     }
 
     /// The newest consistent state in the store, if there is one.
     pub fn contents(&self) -> Option<Contents> {
         match self {
-            Present::Missing | Present::Unreadable(_) => None,
-            Present::Intact(contents)
-            | Present::Corrupt { contents, .. }
+            Present::Found(Store::Missing | Store::Unfinished | Store::Unreadable(_)) => None,
+            Present::Found(Store::Intact(store)) => Some(store.contents()),
+            Present::Found(Store::Corrupt { contents, .. })
             | Present::RolledForward { contents, .. }
             | Present::Salvaged(contents) => Some(*contents),
         }

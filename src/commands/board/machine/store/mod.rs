@@ -188,6 +188,10 @@ impl Summary {
         }
     }
 
+    pub fn contents(&self) -> Contents {
+        Contents { revision: self.revision, keys: self.keys }
+    }
+
     /// Whether the store has more to lose than its revision.
     pub fn has_contents(&self) -> bool {
         self.usage.is_some_and(|usage| usage != Usage::OnlyRevisions)
