@@ -9,7 +9,7 @@ use prost::Message;
 use super::View;
 use super::names::Name;
 use super::replay::Until;
-use super::source::{Keys, Source, Stored, Write, index, scan};
+use super::source::{KeySource, Keys, Stored, Write, index, scan};
 use crate::frontend::spool::Sorter;
 use crate::terminal::Exit;
 
@@ -133,7 +133,7 @@ impl<'a> Entries<'a> {
 /// Sums the writes after revision `from`, up to and including `to`. The old values are found only
 /// if `with_values` is set.
 pub(super) fn sum_writes<'a>(
-    source: &mut Source,
+    source: &mut KeySource,
     view: &'a View,
     from: i64,
     to: i64,
@@ -150,9 +150,9 @@ pub(super) fn sum_writes<'a>(
     };
     let mut oldest = from;
     match source {
-        Source::Backup(keyspace) if with_values => scan(keyspace, &keys, from, &mut push)?,
+        KeySource::Backup(keyspace) if with_values => scan(keyspace, &keys, from, &mut push)?,
         // The writes of the compacted revision are retained, but not the values that they replaced.
-        Source::Server(server) if with_values => {
+        KeySource::Server(server) if with_values => {
             oldest += i64::from(server.is_compacted(&view.path, from)?)
         }
         _ => {}
@@ -189,12 +189,12 @@ fn sum_history(entries: &mut dyn Iterator<Item = Entry>, oldest: i64, last: i64)
 /// Compares the values in two stores, each at a revision (0: the latest). At least one must be a
 /// backup.
 pub(super) fn compare_states<'a>(
-    sides: [(&mut Source, i64); 2],
+    sides: [(&mut KeySource, i64); 2],
     view: &'a View,
 ) -> Result<Changes<'a>, Exit> {
     let (is_backup_old, backup, backup_revision, (other, revision)) = match sides {
-        [(Source::Backup(backup), revision), other] => (true, backup, revision, other),
-        [other, (Source::Backup(backup), revision)] => (false, backup, revision, other),
+        [(KeySource::Backup(backup), revision), other] => (true, backup, revision, other),
+        [other, (KeySource::Backup(backup), revision)] => (false, backup, revision, other),
         _ => unreachable!("two revisions of a server are compared by their history"),
     };
     let keys = Keys::under(&view.path);

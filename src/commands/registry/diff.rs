@@ -10,7 +10,7 @@ use super::changes::{Changes, ObjectChange, compare_states, sum_writes};
 use super::contents::difference;
 use super::names::Name;
 use super::replay::Until;
-use super::source::{Keys, LARGE_VALUE_BATCH, Source, check_not_future};
+use super::source::{KeySource, Keys, LARGE_VALUE_BATCH, check_not_future};
 use super::{View, past};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
@@ -39,7 +39,7 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
             sum_writes(&mut old, &view, from, to, with_values)?
         }
         _ => match open(args.to.as_ref(), Need::State, &view, line)? {
-            (mut source @ Source::Server(_), to) if old.server().is_some() => {
+            (mut source @ KeySource::Server(_), to) if old.server().is_some() => {
                 let from = if from > 0 { from } else { old.revision(&view.path)? };
                 let current = source.revision(&view.path)?;
                 check_not_future(to, current)?;
@@ -69,10 +69,10 @@ fn open(
     need: Need,
     view: &View,
     line: &CommandLine,
-) -> Result<(Source, i64), Exit> {
+) -> Result<(KeySource, i64), Exit> {
     Ok(match point {
         Some(Point::Backup(place)) => {
-            (Source::of_backup(&Named::new(Some(place), Selection::default(), line)?, view)?, 0)
+            (KeySource::of_backup(&Named::new(Some(place), Selection::default(), line)?, view)?, 0)
         }
         Some(Point::Time(at)) => (past::open(view, *at, line)?, 0),
         Some(Point::Revision(revision)) => {
@@ -110,8 +110,8 @@ fn print_summary(changes: Changes<'_>, out: &mut Output) -> Result<(), Exit> {
 /// Prints the changed fields. Without `new`, the store `old` holds the new values too.
 fn print_values(
     mut changes: Changes<'_>,
-    mut old: Source,
-    mut new: Option<Source>,
+    mut old: KeySource,
+    mut new: Option<KeySource>,
     view: &View,
     out: &mut Output,
 ) -> Result<(), Exit> {
@@ -132,7 +132,7 @@ fn print_values(
 
 /// Reads the old (0) or the new (1) value of each change.
 fn load_side(
-    source: &mut Source,
+    source: &mut KeySource,
     batch: &[(Name, ObjectChange)],
     side: usize,
 ) -> Result<Vec<Option<Bytes>>, Exit> {

@@ -13,7 +13,7 @@ use super::decode::decode;
 use super::fields::text;
 use super::lookup::ObjectArgs;
 use super::names::{self, Name};
-use super::source::{Keys, Source};
+use super::source::{KeySource, Keys};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
@@ -74,7 +74,7 @@ impl Timeline {
     /// Finds the retained writes of the Events about an object, including those that have expired.
     fn read_events(
         &mut self,
-        source: &mut Source,
+        source: &mut KeySource,
         view: &View,
         name: &Name,
         kind: &str,

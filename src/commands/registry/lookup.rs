@@ -7,11 +7,11 @@ use super::View;
 use super::decode::Undecodable;
 use super::fields::{items, text};
 use super::names::{self, Name};
-use super::source::{Keys, Source};
+use super::source::{KeySource, Keys};
 use crate::terminal::Exit;
 
 /// Returns the key prefix of the resource that kubectl would find for `word`.
-pub fn resource_path(source: &mut Source, word: &str, view: &View) -> Result<String, Exit> {
+pub fn resource_path(source: &mut KeySource, word: &str, view: &View) -> Result<String, Exit> {
     let prefix = &view.prefix;
     let word = word.to_lowercase();
     if let Some(resource) = names::built_in(&word) {
@@ -115,7 +115,7 @@ impl ObjectArgs {
     /// Finds the object at `revision` (0: the latest), or else its last value before that revision.
     pub fn find(
         &self,
-        source: &mut Source,
+        source: &mut KeySource,
         view: &View,
         revision: i64,
     ) -> Result<FoundObject, Exit> {

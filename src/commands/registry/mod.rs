@@ -57,7 +57,7 @@ use crate::terminal::Exit;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use replay::Until;
-use source::{Keys, Source};
+use source::{KeySource, Keys};
 pub use undo::Undo;
 
 impl Run for Registry {
@@ -111,7 +111,7 @@ impl View {
     }
 
     /// Opens the store, and narrows the view to `resource`.
-    fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<Source, Exit> {
+    fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<KeySource, Exit> {
         self.locate_keys(line);
         let mut source = self.open_source(line)?;
         if let Some(resource) = resource {
@@ -146,26 +146,26 @@ impl View {
     }
 
     /// Opens the saved state or the server that the flags name.
-    fn open_source(&self, line: &CommandLine) -> Result<Source, Exit> {
+    fn open_source(&self, line: &CommandLine) -> Result<KeySource, Exit> {
         if let Some(at) = self.selection.at {
             return past::open(self, at, line);
         }
         match self.is_saved() {
-            true => Source::of_backup(
+            true => KeySource::of_backup(
                 &Named::new(self.backup.as_deref(), self.selection.clone(), line)?,
                 self,
             ),
-            false => Source::of_server(line),
+            false => KeySource::of_server(line),
         }
     }
 
     /// The server to compare a saved state with. A named backup may be another cluster's, so it
     /// needs named endpoints.
-    fn present(&self, line: &CommandLine) -> Result<Option<Source>, Exit> {
+    fn present(&self, line: &CommandLine) -> Result<Option<KeySource>, Exit> {
         if self.backup.is_some() && !session::names_endpoints(line) {
             return Ok(None);
         }
-        let connected = Source::of_server(line)
+        let connected = KeySource::of_server(line)
             .and_then(|mut server| server.revision(&self.path).map(|_| Some(server)));
         connected.map_err(|exit| {
             Exit::error(format!(
@@ -212,7 +212,7 @@ fn ls(args: &Ls, line: &CommandLine) -> Result<(), Exit> {
     listing.show(&mut out)
 }
 
-fn resources(view: &View, source: &mut Source) -> Result<Listing, Exit> {
+fn resources(view: &View, source: &mut KeySource) -> Result<Listing, Exit> {
     let mut found = Totals::new();
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         if let Some(name) = view.name(&write.kv.key) {
@@ -227,7 +227,7 @@ fn resources(view: &View, source: &mut Source) -> Result<Listing, Exit> {
     Ok(listing)
 }
 
-fn objects(view: &View, source: &mut Source) -> Result<Listing, Exit> {
+fn objects(view: &View, source: &mut KeySource) -> Result<Listing, Exit> {
     let mut listing = Listing::new(&["namespace", "name", "kind", "revision", "writes", "bytes"]);
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         let kv = write.kv;

@@ -39,7 +39,7 @@ use super::lifecycle::{
     has_changed, is_bookkeeping, is_reclaimed, is_released, is_terminating, is_uninstalling,
 };
 use super::names::{CLAIMS, DEFINITIONS, Name, VOLUMES, enumerate, system_namespace};
-use super::source::{Keys, LARGE_VALUE_BATCH, Source, Stored};
+use super::source::{KeySource, Keys, LARGE_VALUE_BATCH, Stored};
 use super::{View, render};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::{Format, Output};
@@ -104,7 +104,7 @@ impl Caution {
 /// Prepares each object, and compares it with the running store.
 struct Exporter<'a> {
     view: &'a View,
-    present: Option<Source>,
+    present: Option<KeySource>,
     /// Only then does a volume's absence show that it was reclaimed. A lost cluster has left its
     /// files behind.
     is_same_cluster: bool,
@@ -251,7 +251,7 @@ impl<'a> Exporter<'a> {
 }
 
 impl Inventory {
-    fn take(source: &mut Source, view: &View) -> Result<Inventory, Exit> {
+    fn take(source: &mut KeySource, view: &View) -> Result<Inventory, Exit> {
         let mut inventory = Inventory::default();
         let revision = source.revision(&view.path)?;
         let mut own = Vec::new();
@@ -371,7 +371,7 @@ fn rebound(name: &Name, current: &KeyValue, view: &View) -> Result<Option<Value>
     Ok(Some(volume))
 }
 
-fn cluster_uid(source: &mut Source, view: &View) -> Result<Option<Value>, Exit> {
+fn cluster_uid(source: &mut KeySource, view: &View) -> Result<Option<Value>, Exit> {
     let name = system_namespace();
     let Some(kv) = source.get(&name.key(&view.prefix), 0)?.kvs.pop() else { return Ok(None) };
     Ok(Some(object_to_compare(&name, &kv, view)?["metadata"]["uid"].clone()))

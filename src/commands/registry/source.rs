@@ -28,7 +28,7 @@ const MAX_LARGE_VALUE_BATCH: usize = 128;
 const KEY_BATCH: usize = 5000;
 
 /// The store that a command reads.
-pub enum Source {
+pub enum KeySource {
     Server(Box<Server>),
     Backup(Keyspace),
 }
@@ -80,7 +80,7 @@ impl Keys {
     }
 }
 
-/// A handle for [`Source::load`]. Values stay in their store until they are needed.
+/// A handle for [`KeySource::load`]. Values stay in their store until they are needed.
 #[derive(Clone, Debug)]
 pub enum Stored {
     OnServer { key: Vec<u8>, revision: i64 },
@@ -114,54 +114,54 @@ impl Write {
 /// Receives the writes of a query. An error ends the query.
 pub type Visitor<'a> = &'a mut dyn FnMut(Write) -> Result<(), Exit>;
 
-impl Source {
+impl KeySource {
     /// Opens a saved state.
-    pub fn of_backup(named: &Named, view: &View) -> Result<Source, Exit> {
+    pub fn of_backup(named: &Named, view: &View) -> Result<KeySource, Exit> {
         named
             .inspect(view.identities()?, |backup, progress| {
                 view.carried_keys.borrow_mut().add_carried(&backup.attachments);
                 Keyspace::of(backup, named.source.to_string(), progress)
             })
-            .map(Source::Backup)
+            .map(KeySource::Backup)
     }
 
     /// Connects to the server that the global flags name.
-    pub fn of_server(line: &CommandLine) -> Result<Source, Exit> {
-        Ok(Source::Server(Box::new(Server::open(line)?)))
+    pub fn of_server(line: &CommandLine) -> Result<KeySource, Exit> {
+        Ok(KeySource::Server(Box::new(Server::open(line)?)))
     }
 
     /// The server, unless this is a backup.
     pub fn server(&mut self) -> Option<&mut Server> {
-        if let Source::Server(server) = self { Some(server) } else { None }
+        if let KeySource::Server(server) = self { Some(server) } else { None }
     }
 
     /// Whether `key` can no longer be read at `revision`.
     pub fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, Exit> {
         match self {
-            Source::Server(server) => server.is_compacted(key, revision),
-            Source::Backup(keyspace) => Ok(revision < keyspace.compacted),
+            KeySource::Server(server) => server.is_compacted(key, revision),
+            KeySource::Backup(keyspace) => Ok(revision < keyspace.compacted),
         }
     }
 
     /// The current revision. A server is asked for `key`, which the user must be allowed to read.
     pub fn revision(&mut self, key: &str) -> Result<i64, Exit> {
         match self {
-            Source::Server(_) => Ok(self.get(key, 0)?.header.unwrap_or_default().revision),
-            Source::Backup(keyspace) => Ok(keyspace.revision),
+            KeySource::Server(_) => Ok(self.get(key, 0)?.header.unwrap_or_default().revision),
+            KeySource::Backup(keyspace) => Ok(keyspace.revision),
         }
     }
 
     /// Reads one key at `revision` (0: the latest).
     pub fn get(&mut self, key: &str, revision: i64) -> Result<RangeResponse, Exit> {
         let current = match self {
-            Source::Server(server) => {
+            KeySource::Server(server) => {
                 return server.range(&RangeRequest {
                     key: key.to_owned().into(),
                     revision,
                     ..RangeRequest::default()
                 });
             }
-            Source::Backup(keyspace) => keyspace.revision,
+            KeySource::Backup(keyspace) => keyspace.revision,
         };
         let mut kvs = Vec::new();
         self.list(&Keys::one(key), revision, &mut |write| {
@@ -175,16 +175,16 @@ impl Source {
     /// Whether none of `keys` exists now.
     pub fn is_empty(&mut self, keys: &Keys) -> Result<bool, Exit> {
         match self {
-            Source::Server(server) => Ok(server.range(&keys.request(0, 1))?.kvs.is_empty()),
-            Source::Backup(keyspace) => Ok(index(keyspace, keys, 0)?.next().is_none()),
+            KeySource::Server(server) => Ok(server.range(&keys.request(0, 1))?.kvs.is_empty()),
+            KeySource::Backup(keyspace) => Ok(index(keyspace, keys, 0)?.next().is_none()),
         }
     }
 
     /// Visits the last put of each key that exists at `revision` (0: the latest), in key order.
     pub fn list(&mut self, keys: &Keys, revision: i64, visit: Visitor<'_>) -> Result<(), Exit> {
         match self {
-            Source::Server(server) => list_in_batches(server, keys, revision, visit),
-            Source::Backup(keyspace) => {
+            KeySource::Server(server) => list_in_batches(server, keys, revision, visit),
+            KeySource::Backup(keyspace) => {
                 for (_, location) in index(keyspace, keys, revision)? {
                     visit(Write::in_file(keyspace.read(location)?, location))?;
                 }
@@ -258,7 +258,7 @@ impl Source {
         visit: Visitor<'_>,
     ) -> Result<ReplayEnd, Exit> {
         match (self, until) {
-            (Source::Server(server), _)
+            (KeySource::Server(server), _)
                 if server.pinned_revision.is_none() || matches!(until, Until::Revision(_)) =>
             {
                 let key = keys.start.clone();
@@ -280,10 +280,10 @@ impl Source {
                     })
                 })
             }
-            (Source::Backup(keyspace), Until::Revision(_)) if from < keyspace.compacted => {
+            (KeySource::Backup(keyspace), Until::Revision(_)) if from < keyspace.compacted => {
                 Ok(ReplayEnd::Compacted(keyspace.compacted))
             }
-            (Source::Backup(keyspace), Until::Revision(last)) => {
+            (KeySource::Backup(keyspace), Until::Revision(last)) => {
                 scan(keyspace, keys, last, &mut |write| {
                     if write.kv.mod_revision < from { Ok(()) } else { visit(write) }
                 })?;
@@ -301,7 +301,7 @@ impl Source {
         handles: impl Iterator<Item = &'a Stored>,
     ) -> Result<Vec<Bytes>, Exit> {
         match self {
-            Source::Server(server) => {
+            KeySource::Server(server) => {
                 let request = |handle: &Stored| match handle {
                     Stored::OnServer { key, revision } => RangeRequest {
                         key: key.clone().into(),
@@ -312,7 +312,7 @@ impl Source {
                 };
                 server.values(&handles.map(request).collect::<Vec<_>>())
             }
-            Source::Backup(keyspace) => {
+            KeySource::Backup(keyspace) => {
                 let read = |handle: &Stored| match handle {
                     Stored::InFile(location) => Ok(keyspace.read(*location)?.value),
                     Stored::OnServer { .. } => {

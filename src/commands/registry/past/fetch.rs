@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::super::names::Name;
 use super::super::server::Server;
-use super::super::source::{Source, Stored, compacted_meanwhile};
+use super::super::source::{KeySource, Stored, compacted_meanwhile};
 use super::needs::{self, Exposure};
 use super::{Past, Version};
 use crate::client::Client;
@@ -83,7 +83,7 @@ impl Past<'_> {
 
     /// Copies the values of the exposed objects, now and after each later write, so that a
     /// compaction during a question or a long step does not take them.
-    pub fn protect(&self, source: &mut Source, exposure: Exposure) -> Result<(), Exit> {
+    pub fn protect(&self, source: &mut KeySource, exposure: Exposure) -> Result<(), Exit> {
         self.exposure.replace(exposure);
         self.copy_needed(source, 0, self.server_revision)
     }
@@ -92,7 +92,7 @@ impl Past<'_> {
     /// `required` on has been compacted.
     pub(super) fn copy_needed(
         &self,
-        source: &mut Source,
+        source: &mut KeySource,
         first: i64,
         required: i64,
     ) -> Result<(), Exit> {
@@ -122,7 +122,7 @@ impl Past<'_> {
 
     fn copy_batch(
         &self,
-        source: &mut Source,
+        source: &mut KeySource,
         batch: &[(&Name, &Version)],
         required: i64,
     ) -> Result<(), Exit> {

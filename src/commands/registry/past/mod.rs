@@ -44,7 +44,7 @@ use super::decode::Undecodable;
 use super::fields::text;
 use super::names::{self, NAMESPACES, Name, system_namespace};
 use super::replay::Until;
-use super::source::{Keys, Source, Write};
+use super::source::{KeySource, Keys, Write};
 use crate::frontend::saved_state::print_warnings;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{self, Exit};
@@ -136,7 +136,7 @@ impl<'v> Past<'v> {
     }
 
     /// Adds the server's key history, or its writes since the last call.
-    pub fn read_server(&mut self, server: &mut Source) -> Result<(), Exit> {
+    pub fn read_server(&mut self, server: &mut KeySource) -> Result<(), Exit> {
         let keys = match self.scope {
             Scope::DatesUpTo(_) => {
                 Keys::under(&format!("{}kube-system/", names::path("leases", &self.view.prefix)))
@@ -163,7 +163,7 @@ impl<'v> Past<'v> {
             server.history(&keys, last, &mut |write| self.add_write(&write))?
         };
         self.versions.end_pass(std::slice::from_ref(&(first..=last)));
-        if !continues && let Source::Server(server) = server {
+        if !continues && let KeySource::Server(server) = server {
             // The span may have grown beyond the revisions that were read.
             let deferred = server.deferred_span();
             self.ephemeral_spans.extend(deferred.map(|span| *span.start()..=last.min(*span.end())));
@@ -185,7 +185,7 @@ impl<'v> Past<'v> {
         &mut self,
         backups: &Backups,
         since: Option<At>,
-        server: Option<&mut Source>,
+        server: Option<&mut KeySource>,
     ) -> Result<Relation, Exit> {
         let end = self.values.end();
         let span_count = self.ephemeral_spans.len();

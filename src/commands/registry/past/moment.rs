@@ -7,14 +7,14 @@ use bramble_core::backup::{self, Answer, At, Choice, Keyspace, Selection, format
 use bramble_core::escape;
 
 use super::super::View;
-use super::super::source::Source;
+use super::super::source::KeySource;
 use super::{Backups, Past, Scope, choose_revision};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::saved_state::{Named, print_warnings};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
 
-pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<Source, Exit> {
+pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<KeySource, Exit> {
     if !view.names_backups()
         && let Some(server) = on_server(view, &mut at, line)?
     {
@@ -26,7 +26,7 @@ pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<Source, Exit>
         line,
     )?;
     if !matches!(named.source, backup::Source::Scheduled(_)) {
-        return Source::of_backup(&named, view);
+        return KeySource::of_backup(&named, view);
     }
     let backups = Backups::list(view, line)?;
     let choose = |at| {
@@ -65,7 +65,7 @@ pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<Source, Exit>
         }
     }
     // This reports a moment that no backup has, and prints the state that it has chosen.
-    Source::of_backup(&named, view)
+    KeySource::of_backup(&named, view)
 }
 
 /// Turns the failure of one `place` into a warning, because another may have the state.
@@ -77,7 +77,7 @@ fn tolerate<T>(searched: Result<Option<T>, Exit>, place: &str) -> Option<T> {
 }
 
 /// `at` becomes a revision if the operator has had to choose one.
-fn on_server(view: &View, at: &mut At, line: &CommandLine) -> Result<Option<Source>, Exit> {
+fn on_server(view: &View, at: &mut At, line: &CommandLine) -> Result<Option<KeySource>, Exit> {
     let mut past = Past::new(view, Scope::DatesUpTo(*at));
     let mut read = || {
         let Some(mut source) = view.present(line)? else { return Ok(None) };
@@ -145,7 +145,11 @@ fn warn_without_log(saved: &Choice<'_>) {
 }
 
 /// Each full backup also has the key history of its last minutes.
-fn in_next_backup(view: &View, backups: &Backups, revision: i64) -> Result<Option<Source>, Exit> {
+fn in_next_backup(
+    view: &View,
+    backups: &Backups,
+    revision: i64,
+) -> Result<Option<KeySource>, Exit> {
     let later = backups
         .ancestry()?
         .chains
@@ -170,5 +174,5 @@ fn in_next_backup(view: &View, backups: &Backups, revision: i64) -> Result<Optio
         "Using revision {revision}, from the key history in {}",
         escape::text(&location)
     );
-    Ok(Some(Source::Backup(keyspace)))
+    Ok(Some(KeySource::Backup(keyspace)))
 }

@@ -16,7 +16,7 @@ use super::super::View;
 use super::super::decode::Undecodable;
 use super::super::fields::time;
 use super::super::names::{self, Name, PREFIX};
-use super::super::source::{Keys, Source};
+use super::super::source::{KeySource, Keys};
 use super::election;
 use super::formats::encode_at;
 use crate::board::k3s::pause::LocalServer;
@@ -59,7 +59,7 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     /// Reads the Leases, and inspects this board's k3s.
-    pub fn survey(source: &mut Source, view: &View) -> Result<ControlPlane> {
+    pub fn survey(source: &mut KeySource, view: &View) -> Result<ControlPlane> {
         let prefix = &view.prefix;
         let keyring = view.keyring.borrow().clone().unwrap_or_default();
         let mut has_unreadable_lease = false;

@@ -71,7 +71,7 @@ use bramble_core::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use super::names::{CLAIMS, Name, enumerate};
 use super::past::{Past, Scope};
 use super::server::Server;
-use super::source::Source;
+use super::source::KeySource;
 use crate::board::k3s::pause;
 use crate::board::operation::{self, Invocation, Kind, pending};
 use crate::frontend::flags::CommandLine;
@@ -96,7 +96,7 @@ impl Run for Undo {
         }
         let view = self.view();
         view.identities()?;
-        let source = Source::Server(Box::new(Server::open(line)?));
+        let source = KeySource::Server(Box::new(Server::open(line)?));
         let past = Past::new(&view, Scope::Undo);
         let cluster = Cluster { past };
         let mut command = UndoCommand {
@@ -134,7 +134,7 @@ impl Run for Undo {
 struct UndoCommand<'a> {
     line: &'a CommandLine,
     consent: Consent,
-    source: Source,
+    source: KeySource,
     cluster: Cluster<'a>,
     refills: Refills,
     /// The lines that need not be printed again.
@@ -318,7 +318,7 @@ fn has_rival_values(cluster: &Cluster<'_>, mistake: &Mistake) -> bool {
         || members.array_windows().any(|[old, new]| old.name == new.name && old.uid != new.uid)
 }
 
-fn server(source: &mut Source) -> &mut Server {
+fn server(source: &mut KeySource) -> &mut Server {
     source.server().expect("an undo has a server")
 }
 

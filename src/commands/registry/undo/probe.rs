@@ -14,7 +14,7 @@ use bramble_core::host::system_time;
 use serde_json::json;
 
 use super::super::names::Name;
-use super::super::source::Source;
+use super::super::source::KeySource;
 use super::server;
 use super::write::{MIN_TIMEOUT, guarded_put, unique_name};
 use crate::board::model::k3s::keyring::Key;
@@ -42,7 +42,7 @@ impl CollectorProbe {
     /// Checks the pending probe, and writes the next one below `prefix`, under `lease_key`.
     pub fn advance(
         &mut self,
-        source: &mut Source,
+        source: &mut KeySource,
         prefix: &str,
         lease_key: &Key,
     ) -> Result<(), Exit> {
