@@ -373,7 +373,11 @@ fn system_slow_agent_gets_its_last_files_or_a_warning_after_any_mishap() {
     // k3s's uninstaller takes the password along.
     site.ok("rm -r /etc/rancher/k3s /var/lib/rancher/k3s");
     assert!(site.run(STATUS).text().contains("restic-password is gone"));
-    site.ok(&format!("bramble restore /mnt/usb --yes; cmp k3s {PHOTO}; test -s {PASSWORD}"));
+    site.run(&format!("install -D /dev/null {PHOTO}; bramble restore /mnt/usb --yes"))
+        .failure(1, "may be new, outdated or incomplete");
+    site.ok(&format!(
+        "rm {PHOTO}; bramble restore /mnt/usb --yes; cmp k3s {PHOTO}; test -s {PASSWORD}"
+    ));
 
     wipe_card(&site, 1);
     site.run(&format!("{AGENT}; install -D /dev/null {PHOTO}; bramble restore /mnt/usb --yes"))

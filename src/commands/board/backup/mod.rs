@@ -208,6 +208,7 @@ impl BackupArgs {
         let named = change.destination.as_ref().filter(|_| !self.destination.is_empty());
         let volumes = named.and_then(|destination| VolumeSetup::inspect(service, destination));
         if let Some(volumes) = &volumes {
+            volumes.check_none_is_awaited(service)?;
             volumes.describe(&mut plan);
         }
         plan.risks = [activation.risks.clone(), change.defects()?].concat();

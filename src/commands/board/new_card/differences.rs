@@ -22,6 +22,7 @@ use crate::board::model::k3s::{Installation, Settings, Tokens, carried_files};
 use crate::board::model::prerequisites::lacks_data_dir;
 use crate::board::model::service::Service;
 use crate::board::model::service::tuning::Tuning;
+use crate::board::model::volumes::{PASSWORD, is_repository_file};
 use crate::terminal::{Result, failure};
 
 /// The drop-in that keeps a node's name on a host with another name.
@@ -170,6 +171,8 @@ impl FileSet {
                 )?;
             } else if description.key_path.as_deref() == Some(path) {
                 set.add(file, FileAction::Create, Some(FileAction::Replace))?;
+            } else if is_repository_file(path) && !Path::new(PASSWORD).exists() {
+                set.add(file, FileAction::Create, None)?;
             } else if (needs_settings || set.is_outdated(path))
                 && server_dirs.iter().any(|dir| is_restorable(path, dir))
             {

@@ -18,6 +18,7 @@ use crate::board::model::service::encryption::{self, KeyPolicy, NO_ENCRYPTION, R
 use crate::board::model::service::{Restart, Service};
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::repository::Repository;
+use crate::board::model::volumes::saved::Saved;
 use crate::board::model::volumes::{RESTORE, Volumes, timer};
 use crate::board::operation::Agreement;
 use crate::board::{follow, report};
@@ -90,6 +91,8 @@ impl Card {
                     }
                 };
                 Awaited::begin(&volumes, host, description.service.awaits_volumes, is_agent)?;
+                // The owner may give that step up, and the card must not pass for an old image then.
+                Saved::note_sequence(&volumes, None)?;
             }
             CardStep::FillVolumes | CardStep::RefillVolumes => {
                 let is_new_card = matches!(step, CardStep::FillVolumes);

@@ -9,6 +9,7 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::k3s::Installation;
 use crate::board::model::service::Service;
+use crate::board::model::volumes::awaited::{self, Awaited};
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::saved::Saved;
 use crate::board::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
@@ -16,7 +17,7 @@ use crate::board::model::volumes::tree::{MARKERS, Tree};
 use crate::board::model::volumes::{Volumes, claims, restic};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
-use crate::terminal::{Plan, Result};
+use crate::terminal::{Plan, Result, failure};
 
 /// The plan for the volumes' job, given a new destination of the store's backups.
 pub struct VolumeSetup {
@@ -62,6 +63,23 @@ impl VolumeSetup {
             volumes,
             sizes,
         })
+    }
+
+    /// Fails if volumes await files that only the present repository has. Their new ones would pass
+    /// for those in the next repository.
+    pub fn check_none_is_awaited(&self, service: &Service) -> Result<()> {
+        let (Some(_), Ok(new)) = (Awaited::read(), &self.repository) else { return Ok(()) };
+        match Repository::of(service) {
+            Ok(present) if present.label() != new.label() && !present.is_missing() => {
+                Err(failure(format!("the volumes await their files from {}", present.label()))
+                    .remedy(format!(
+                        "First run `{}`, or give that up with `sudo rm {}`",
+                        awaited::command(),
+                        Awaited::path().display()
+                    )))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn describe(&self, plan: &mut Plan) {

@@ -2,7 +2,7 @@
 //! It exists until a restore has seen each volume filled, or the owner has removed it. Meanwhile, what the job
 //! saves of such a volume displaces no copy, and none of its copies expires.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,9 @@ pub struct Awaited {
     /// The volumes whose restores have begun and not finished, or whose files are older than their copies.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub begun: BTreeSet<String>,
+    /// For some of those, the snapshot with which the restore has begun.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub chosen: BTreeMap<String, String>,
     /// Whether this is no new card, so that only those are awaited.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_limited: bool,
@@ -104,12 +107,13 @@ impl Awaited {
         record.write()
     }
 
-    /// Records that a restore of the volume `name` begins.
-    pub fn begin_volume(name: &str) -> Result<()> {
+    /// Records that the volume `name` awaits its files, and the id of the snapshot if one is `chosen`.
+    pub fn begin_volume(name: &str, chosen: Option<&str>) -> Result<()> {
         let _lock = folder::lock_records();
         let mut record =
             Awaited::read().unwrap_or(Awaited { is_limited: true, ..Awaited::default() });
         record.begun.insert(name.to_owned());
+        record.chosen.extend(chosen.map(|id| (name.to_owned(), id.to_owned())));
         record.write()
     }
 
@@ -118,6 +122,7 @@ impl Awaited {
         let _lock = folder::lock_records();
         let Some(mut record) = Awaited::read() else { return Ok(()) };
         record.begun.remove(name);
+        record.chosen.remove(name);
         record.filled.insert(name.to_owned());
         if record.is_limited && record.begun.is_empty() {
             folder::remove(Awaited::path())

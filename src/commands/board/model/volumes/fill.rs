@@ -164,7 +164,7 @@ impl Filler<'_> {
         let name = &refill.volume.name;
         self.volumes.check_is_mounted(name)?;
         self.check_has_not_survived(refill)?;
-        Awaited::begin_volume(name)?;
+        Awaited::begin_volume(name, Some(&refill.copy.id))?;
         if self.volumes.has_files(name) {
             return Err(failure("it has got files meanwhile"));
         }

@@ -20,7 +20,7 @@ use super::repository::{Repository, chosen_destination, content_id};
 use super::{PASSWORD, SETTINGS, Volume, VolumeSet, Volumes, selection};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{
-    VOLUMES_RUNNING, VOLUMES_SAVED, VOLUMES_SAVED_1, VOLUMES_STATE,
+    VOLUMES_JOB, VOLUMES_RUNNING, VOLUMES_SAVED, VOLUMES_SAVED_1, VOLUMES_STATE,
 };
 use crate::board::model::k3s::carried_files;
 use crate::board::model::service::Service;
@@ -108,6 +108,14 @@ impl Saved {
         saved.write()
     }
 
+    /// Creates the record if it is missing, and raises its number to `sequence`.
+    pub fn note_sequence(volumes: &Volumes, sequence: Option<i64>) -> Result<()> {
+        folder::create_dir(VOLUMES_STATE, 0o755)?;
+        let _lock = folder::lock_records();
+        let saved = Saved::read(volumes).unwrap_or_default();
+        Saved { sequence: sequence.max(saved.sequence), ..saved }.write()
+    }
+
     /// Each write removes format 1, so that file is the newer one if both exist.
     pub fn read(volumes: &Volumes) -> Option<Saved> {
         match folder::read(VOLUMES_SAVED_1) {
@@ -163,8 +171,8 @@ impl Overtaken {
         volumes: &Volumes,
         repository: &Repository,
     ) -> Option<Overtaken> {
-        let saved = Saved::read(volumes)?;
-        let known = saved.sequence?;
+        let saved = Saved::read(volumes).unwrap_or_default();
+        let known = if has_history() { saved.sequence? } else { 0 };
         let sequence = last_sequence(copies, volumes).filter(|last| *last > known)?;
         // Release 0.10.0 numbered each repository's copies apart, so there the dates must agree too.
         let is_same_repository = saved.repository == repository.identity();
@@ -185,13 +193,19 @@ impl Overtaken {
     /// Makes the volumes await their files, once for these copies.
     pub fn record(&self, volumes: &Volumes) -> Result<()> {
         for name in &self.names {
-            Awaited::begin_volume(name)?;
+            Awaited::begin_volume(name, None)?;
         }
-        Saved::update(volumes, |saved| saved.sequence = Some(self.sequence))
+        Saved::note_sequence(volumes, Some(self.sequence))
     }
 }
 
-fn last_sequence(copies: &[SavedCopy], volumes: &Volumes) -> Option<i64> {
+/// Whether this card has saved the volumes, or has been set up from a backup. Any other knows no copy.
+fn has_history() -> bool {
+    [VOLUMES_SAVED, VOLUMES_SAVED_1, VOLUMES_JOB].iter().any(|path| Path::new(path).exists())
+        || Awaited::read().is_some_and(|record| !record.is_limited)
+}
+
+pub fn last_sequence(copies: &[SavedCopy], volumes: &Volumes) -> Option<i64> {
     copies.iter().filter(|copy| copy.board == volumes.node).map(|copy| copy.run.sequence).max()
 }
 
@@ -217,7 +231,7 @@ fn boot() -> String {
 /// Records that a run begins to take snapshots with this `sequence` number. It counts as running until
 /// the result is dropped.
 pub fn begin_run(volumes: &Volumes, sequence: i64) -> Result<File> {
-    Saved::update(volumes, |saved| saved.sequence = Some(sequence))?;
+    Saved::note_sequence(volumes, Some(sequence))?;
     let _lock = folder::lock_records();
     folder::write(VOLUMES_RUNNING, &boot())?;
     let locked = File::open(VOLUMES_RUNNING).and_then(|file| file.lock().map(|()| file));

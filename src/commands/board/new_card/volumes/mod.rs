@@ -163,11 +163,13 @@ impl VolumeRestore {
         self.restic.is_some() && self.facts.awaited.as_ref().is_some_and(is_new_card)
     }
 
-    /// Whether a volume is missing, empty or in doubt.
+    /// Whether a volume is missing, empty or in doubt, or their record must end.
     fn has_work(&self) -> bool {
-        self.steps
-            .iter()
-            .any(|step| !matches!(step.action, VolumeAction::Keep | VolumeAction::Skip))
+        self.is_of_all && self.facts.awaited.is_some()
+            || self
+                .steps
+                .iter()
+                .any(|step| !matches!(step.action, VolumeAction::Keep | VolumeAction::Skip))
     }
 
     /// Each volume's copy, and what happens to it.
@@ -453,7 +455,7 @@ pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
     let restore = if is_new_card {
         Some(VolumeRestore::plan(&service, VolumeQuery::default())?)
     } else {
-        plan_refill(&service)?
+        plan_refill(&service).inspect_err(|_| await_empty(&service))?
     };
     if let Some(restore) = restore {
         restore.describe().print();
@@ -463,6 +465,19 @@ pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
         name_other_nodes(&read_claims(&service)?, &Volumes::of(&Installation::read()?, &service)?);
     }
     Ok(())
+}
+
+/// Records that the claimed volumes without files await them, as far as the store can tell.
+fn await_empty(service: &Service) {
+    let volumes = Installation::read().and_then(|k3s| Volumes::of(&k3s, service));
+    let Ok((volumes, claims)) = volumes.and_then(|volumes| Ok((volumes, read_claims(service)?)))
+    else {
+        return;
+    };
+    for name in volumes.claimed(&claims).into_keys().filter(|name| !volumes.has_files(name)) {
+        // The caller's error is the one to report.
+        _ = Awaited::begin_volume(&name, None);
+    }
 }
 
 /// Fills the volumes that need it, although the store does not.
@@ -493,6 +508,9 @@ pub fn put_back_password(service: &Service, operation: &Operation) -> Result<boo
     if operation.agree(&plan)?.is_none() {
         return Ok(false);
     }
+    // The uninstaller has deleted the volumes too, so an application may have started afresh.
+    let volumes = Volumes::of(&Installation::read()?, service)?;
+    Awaited::begin(&volumes, None, true, false)?;
     // The password comes last, because a rerun that finds it leaves the settings alone.
     for path in [SETTINGS, PASSWORD].map(Path::new) {
         if let Some(file) = carried.find(path)

@@ -142,7 +142,7 @@ fn all(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
         let volume = &group[0].volume;
         if volume.claim.is_none() && !selection::is_deleted(&facts.copies, group[0]) {
             wanted.entry(volume.name.clone()).or_insert_with(|| volume.clone());
-        } else if wanted.contains_key(&volume.name) || !facts.existing.contains(&volume.name) {
+        } else if wanted.contains_key(&volume.name) || !facts.with_files.contains(&volume.name) {
             let step = step(facts, volume)?;
             steps.extend(
                 step.refill.is_some().then_some(VolumeStep { action: VolumeAction::Skip, ..step }),
@@ -158,8 +158,10 @@ fn all(facts: &VolumeFacts) -> Result<Vec<VolumeStep>> {
 fn step(facts: &VolumeFacts, volume: &Volume) -> Result<VolumeStep> {
     let mut further = selection::fitting(&facts.copies, volume, &facts.place);
     let mut others = selection::others_of_claim(&facts.copies, volume, &further);
+    let chosen = facts.awaited.as_ref().and_then(|record| record.chosen.get(&volume.name));
+    let begun = further.iter().chain(&others).copied().find(|copy| Some(&copy.id) == chosen);
     let copy = match facts.query.at {
-        None => selection::newest(&further),
+        None => begun.or_else(|| selection::newest(&further)),
         Some(at) if facts.query.name.is_some() => selection::named(&further, &others, at)?,
         Some(at) => selection::named(&further, &[], at)?,
     };
@@ -244,6 +246,18 @@ mod tests {
         assert_eq!(actions(&later)[4].1, Skip);
         let awaited = Some(Awaited::default());
         assert_eq!(actions(&VolumeFacts { awaited, ..facts() })[5].1, KeepInDoubt);
+    }
+
+    #[test]
+    fn interrupted_restore_goes_on_with_its_copy_and_an_empty_deleted_volume_is_named() {
+        let chosen = [("a".to_owned(), "1".to_owned())].into();
+        let mut facts =
+            VolumeFacts { awaited: Some(Awaited { chosen, ..Awaited::default() }), ..facts() };
+        facts.existing.insert("old".into());
+        let steps = decide(&facts).unwrap();
+        let step = |name| steps.iter().find(|step| step.volume.name == name).unwrap();
+        assert_eq!(step("a").refill.as_ref().unwrap().copy.id, "1");
+        assert_eq!(step("old").action, Skip);
     }
 
     #[test]
