@@ -385,11 +385,17 @@ fn system_slow_agent_gets_its_last_files_or_a_warning_after_any_mishap() {
     site.ok(&format!("rm {PHOTO}; {RESTORE}; cmp k3s {PHOTO}"));
 
     // The last card's copies are the newest, although this one has the name of earlier ones.
-    let renamed = "unshare -u sh -c 'hostname board; exec \"$@\"' sh";
-    site.ok(&format!("echo newer >{PHOTO}; {renamed} {RUN}; bramble backup"));
+    let rename = r"printf 'ExecStart=/root/k3s \\\n agent \\\n --node-name worker\n' >/etc/systemd/system/k3s-agent.service";
+    site.ok(&format!(
+        "{RUN}; {rename}; echo newer >{PHOTO}; {RUN}; {RESTIC} snapshots | grep bramble@worker"
+    ));
     wipe_card(&site, 1);
-    site.ok(&format!("bramble restore /mnt/usb --yes; grep newer {PHOTO}"));
+    site.ok(&format!("bramble restore /mnt/usb --yes; grep newer {PHOTO}; {RUN}; {rename}; {RUN}"));
     assert!(!warns_of_volumes(&site));
+    site.prints(
+        &format!("{RESTORE} shop/data --dry-run"),
+        &["Keeping the files of pvc-1_shop_data"],
+    );
 }
 
 #[test]

@@ -83,12 +83,9 @@ impl Card {
                     Some(settings) => Volumes::at(&settings, None),
                     None => Volumes::of(&k3s?, service)?,
                 };
-                // An agent's backup has no record of k3s, but its member has the host's name.
                 let host = match &description.k3s {
                     Some(record) => record.host_name.clone(),
-                    None => {
-                        self.facts.backups.earlier.members.last().map(|name| name.to_lowercase())
-                    }
+                    None => description.service.volumes_node.clone(),
                 };
                 Awaited::begin(&volumes, host, description.service.awaits_volumes, is_agent)?;
                 // The owner may give that step up, and the card must not pass for an old image then.

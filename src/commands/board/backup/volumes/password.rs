@@ -12,6 +12,8 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::VOLUMES_STATE;
 use crate::board::model::backups::change::back_up;
 use crate::board::model::backups::{carried, installed_destination};
+use crate::board::model::description::ServiceRecord;
+use crate::board::model::k3s::carried_files;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::CHOICES;
 use crate::board::model::volumes::copies::Catalog;
@@ -42,12 +44,15 @@ pub fn open(
     create(restic, &format!("{PASSWORD} does not open it")).map(|()| Catalog::default())
 }
 
-/// Makes sure that a backup has the password and `restic.env` as they are now. Returns their
+/// Makes sure that a backup has the password, `restic.env` and an agent's name as they are now. Returns their
 /// [`carried_digest`], or `None` if no backup off this card can have them.
 pub fn carry(service: &Service, volumes: &Volumes) -> Result<Option<String>> {
+    let node = || ServiceRecord::find(&carried_files(service)).volumes_node;
+    let earlier_node = node();
     carried::refresh_or_warn(&service.config.dirs(), None);
     let digest = carried_digest(service);
-    if digest.is_none() || Saved::read(volumes).is_some_and(|saved| saved.carried == digest) {
+    let is_carried = Saved::read(volumes).is_some_and(|saved| saved.carried == digest);
+    if digest.is_none() || is_carried && node() == earlier_node {
         return Ok(digest);
     }
     // A stopped member takes that backup when it starts. After `k3s leave`, it stays off.

@@ -7,13 +7,15 @@ use bramble_core::backup::{Attachment, Attachments, SERVICE_RECORD};
 use bramble_core::error::Fault;
 
 use super::service::{BackupTarget, ServiceRecord};
+use crate::board::machine::paths::VOLUMES_JOB;
 use crate::board::model::k3s::files::{
     self, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, NODE_PASSWORD, carried_key_path,
 };
 use crate::board::model::k3s::installation::TOKEN;
 use crate::board::model::k3s::{Installation, K3sFacts, K3sRecord, additions};
 use crate::board::model::service::Service;
-use crate::board::model::volumes::{PASSWORD, SETTINGS, is_repository_file};
+use crate::board::model::volumes::awaited::Awaited;
+use crate::board::model::volumes::{PASSWORD, SETTINGS, Volumes, is_repository_file};
 use crate::terminal::Result;
 
 /// kubeadm's CAs, certificates and service account key.
@@ -72,8 +74,21 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
     }
     files.extend(settings);
     let former = ServiceRecord::find(kept);
-    let mut record = service
-        .map_or_else(|| Ok(former.clone()), |service| ServiceRecord::of(&service, target))?;
+    let mut record = match &service {
+        Some(service) => ServiceRecord::of(service, target)?,
+        None => former.clone(),
+    };
+    if Path::new(PASSWORD).exists() && K3sRecord::find(&files).is_none() {
+        let own = board.and_then(|(k3s, service)| Volumes::of(k3s, service).ok());
+        // Until a new card has saved the volumes, their copies have its predecessor's name.
+        let has_saved = Path::new(VOLUMES_JOB).exists() && Awaited::read().is_none();
+        record.volumes_node = match (own, former.volumes_node) {
+            (Some(own), earlier) if has_saved || earlier.is_none() => {
+                Some(own.full_name().to_owned())
+            }
+            (_, earlier) => earlier,
+        };
+    }
     // After a restore, the cluster's other boards have yet to join.
     if record.boards.is_empty() && K3sRecord::find(&files).is_some_and(|k3s| !k3s.is_single) {
         record.boards = former.boards;

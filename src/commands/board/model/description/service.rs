@@ -31,6 +31,9 @@ pub struct ServiceRecord {
     /// Whether that board's volumes still await their files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_volumes: bool,
+    /// The name under which an agent saves its volumes. A server's follows from its record of k3s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes_node: Option<String>,
     /// Whether the owner has turned the volumes' timer off.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub declines_volumes: bool,
@@ -84,6 +87,7 @@ impl ServiceRecord {
                 .collect(),
             board: service.boards.as_ref().map(|(_, this)| this.name.clone()),
             awaits_volumes: Awaited::read().is_some(),
+            volumes_node: None,
             declines_volumes: Choice::read() == Choice::Declined,
             is_k3s_server: false,
         })

@@ -14,6 +14,7 @@ use super::config::Settings;
 use super::datastore::{self, Datastore};
 use super::drop_in::{self, DropIn};
 use super::token::{Token, Tokens};
+use crate::board::machine::environment;
 use crate::board::model::pki::roster::{Board, CLIENT_PORT};
 use crate::board::model::service::{Service, Unit, UnitState, k3s};
 use crate::terminal::Result;
@@ -78,6 +79,17 @@ impl Installation {
             None => role_without_unit(),
         };
         Ok(Installation { drop_in: DropIn::read(&settings)?, unit, role, settings })
+    }
+
+    /// The settings of an agent, with the flags and the variables of its own unit.
+    pub fn agent_settings(&self) -> Option<Settings> {
+        let mut units = k3s::other_units().into_iter();
+        let (name, text) = units.find(|(_, text)| subcommand(text) == Some("agent"))?;
+        let joined = text.replace("\\\n", " ");
+        let command = joined.lines().find_map(|line| line.trim().strip_prefix("ExecStart="))?;
+        let variables =
+            environment::read_file(&format!("{}/{name}.env", k3s::UNIT_DIRS[0])).ok()?;
+        Settings::of(&shlex::split(command)?.join(" "), &Vec::from_iter(variables)).ok()
     }
 
     /// The datastore that k3s would select at its next start.

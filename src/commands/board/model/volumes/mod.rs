@@ -97,7 +97,12 @@ impl Volume {
     /// Whether `name` is that of its claim, its PersistentVolume or its directory.
     pub fn is_named(&self, name: &str) -> bool {
         let names = [self.claim.as_ref(), self.persistent_volume.as_ref(), Some(&self.name)];
+        // An agent knows no claims, but the provisioner ends a directory's name with its claim.
+        let has_claim_in_name = |(namespace, claim)| {
+            self.name.starts_with("pvc-") && self.name.ends_with(&format!("_{namespace}_{claim}"))
+        };
         names.into_iter().flatten().any(|known| known == name)
+            || self.claim.is_none() && name.split_once('/').is_some_and(has_claim_in_name)
     }
 }
 
@@ -138,6 +143,7 @@ impl Volumes {
         hosts.extend(record.as_ref().and_then(|record| record.host_name.clone()));
         hosts.extend(Awaited::read().and_then(|awaited| awaited.host));
         let recorded = match &record {
+            _ if k3s.role == Role::Agent && k3s.unit.is_none() => k3s.agent_settings(),
             Some(record) if k3s.unit.is_none() => Some(record.settings_here()?),
             _ => None,
         };

@@ -21,7 +21,7 @@ use crate::board::model::volumes::copies::{self, Catalog, SavedCopy};
 use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::{Repository, restore_command};
 use crate::board::model::volumes::restic::Restic;
-use crate::board::model::volumes::saved::{Overtaken, Saved, carried_digest};
+use crate::board::model::volumes::saved::{Overtaken, Saved, carried_digest, last_sequence};
 use crate::board::model::volumes::{
     PASSWORD, RESTORE, SETTINGS, VolumeSet, Volumes, claims, selection,
 };
@@ -301,7 +301,7 @@ impl VolumeRestore {
                 "Restart the pods that use them, because a running pod still sees its empty directory."
             );
         }
-        if query.member.is_some() && filled > 0 {
+        if query.member.is_some() && filled > 0 && !self.is_of_all {
             println_lossy!(
                 "Their claims must now move to this board: see \"Move a volume\" in the manual."
             );
@@ -309,7 +309,11 @@ impl VolumeRestore {
         if let Some(awaited) = &self.facts.awaited
             && self.is_of_all
         {
-            if !awaited.is_limited && query.member.is_none() {
+            if query.member.is_some() {
+                // The numbers continue under this card's name.
+                let VolumeFacts { copies, place, .. } = &self.facts;
+                Saved::note_sequence(place, last_sequence(copies, place))?;
+            } else if !awaited.is_limited {
                 self.record_saved()?;
             }
             if is_done {
