@@ -231,7 +231,8 @@ fn system_restore_that_has_begun_keeps_its_copy_and_a_rewind_fills_too() {
     site.ok(&format!("bramble put /registry/persistentvolumes/other '{on_agent}'"));
     site.ok(&format!("rm /run/bin/restic; {RUN}; bramble snapshot save before.db"));
     site.ok(&format!("bramble del /registry/persistentvolumes/data; rm -r {DIR}"));
-    site.prints("bramble restore before.db --yes", &["may lack its files on agent1"]);
+    site.run("bramble del /registry/persistentvolumes/other; bramble restore before.db --yes")
+        .failure(1, "only agent1 can restore its files. Run there: sudo bramble restore --volumes /srv/other");
     site.ok(&format!("cmp k3s {PHOTO}"));
     site.ok(&format!("systemctl stop bramble; rm -r {DIR}; {RESTORE}; cmp k3s {PHOTO}"));
     site.ok("test ! -e /var/lib/bramble-remaining-1.volumes");

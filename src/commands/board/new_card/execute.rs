@@ -99,6 +99,12 @@ impl Card {
                         error.outcome(format!("The store serves, and `{RESTORE}` continues")),
                     );
                 }
+                if !is_new_card {
+                    volumes::name_those_elsewhere(
+                        self.facts.server.served_volumes.as_ref(),
+                        agreement,
+                    );
+                }
             }
             CardStep::NameLostVolumes => volumes::name_lost(agreement),
             CardStep::ScheduleVolumes => {

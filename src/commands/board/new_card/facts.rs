@@ -1,5 +1,6 @@
 //! Gathers everything that the decision about a card needs. It changes nothing.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use bramble_core::backup::{Destination, Identities};
@@ -15,7 +16,7 @@ use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Fit, Installation, K3sFacts, K3sRecord, Tokens};
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
-use crate::board::model::volumes::{PASSWORD, restic};
+use crate::board::model::volumes::{PASSWORD, claims, restic};
 use crate::terminal::Result;
 
 /// The way in which the card gets its store.
@@ -110,6 +111,8 @@ pub struct ServerState {
     pub has_node_password: bool,
     /// Whether restic is installed, and the card has all disks and links of the volumes.
     pub can_fill_volumes: bool,
+    /// The names of the PersistentVolumes that the service serves before a restore, if it tells them.
+    pub served_volumes: Option<BTreeSet<String>>,
     /// The inputs that the owner could still supply, as clauses with their remedies.
     pub missing_inputs: Vec<String>,
     pub is_cluster_member: bool,
@@ -179,6 +182,7 @@ impl ServerState {
             installed: None,
             has_node_password: false,
             can_fill_volumes: false,
+            served_volumes: None,
             missing_inputs: Vec::new(),
             is_cluster_member: false,
             is_set_up: false,
@@ -211,6 +215,9 @@ impl ServerState {
             let recovery = state.tokens.recovery(state.bootstrap_key.as_deref(), is_extracted);
             state.k3s_files = FileSet::of_k3s(k3s, service, description, recovery);
         }
+        let is_replaced = matches!(arrival, Arrival::Restore { is_resumed: false, .. });
+        let claims =
+            if is_replaced && served.is_some() { claims::read(service).ok() } else { None };
         Ok(ServerState {
             served_key: served.map(|data| data.key),
             k3s: k3s.map(|k3s| K3sFacts::ask(&k3s, service)),
@@ -219,6 +226,8 @@ impl ServerState {
             can_fill_volumes: description.file(PASSWORD).is_some()
                 && description.k3s.iter().flat_map(missing_places).next().is_none()
                 && restic::is_installed(),
+            served_volumes: claims
+                .map(|all| all.into_iter().map(|claim| claim.persistent_volume).collect()),
             missing_inputs: description.missing_inputs(),
             is_cluster_member: service.boards.is_some(),
             is_set_up: match description.k3s {

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::At;
+use bramble_core::escape::shell_argument;
 use bramble_core::plural::counted;
 
 use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files};
@@ -465,9 +466,6 @@ pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
         restore.describe().print();
         restore.run(agreement)?;
     }
-    if !is_new_card {
-        name_other_nodes(&read_claims(&service)?, &Volumes::of(&Installation::read()?, &service)?);
-    }
     Ok(())
 }
 
@@ -543,15 +541,34 @@ fn plan_refill(service: &Service) -> Result<Option<VolumeRestore>> {
     Ok(restore.filter(|restore| !restore.steps.is_empty()))
 }
 
-/// A restore may have brought back claims whose directories only other boards can see.
-fn name_other_nodes(claims: &[Claim], volumes: &Volumes) {
-    let elsewhere = claims.iter().filter(|claim| claim.is_provisioned && !claim.may_be_on(volumes));
-    let nodes = BTreeSet::from_iter(elsewhere.flat_map(|claim| &claim.nodes).map(String::as_str));
-    if !nodes.is_empty() {
-        println_escaped!(
-            "A deleted claim that is back may lack its files on {}. To fill or name those, run there: {RESTORE}",
-            Vec::from_iter(nodes).join(" or ")
-        );
+/// Names the claims that a restore has brought back, but whose directories only other boards can see.
+/// `earlier` are the names of the PersistentVolumes before it, if those are known.
+pub fn name_those_elsewhere(earlier: Option<&BTreeSet<String>>, agreement: Agreement<'_>) {
+    let inspect = || -> Result<_> {
+        let service = Service::inspect()?;
+        Ok((Volumes::of(&Installation::read()?, &service)?, read_claims(&service)?))
+    };
+    // The refill has reported the cause.
+    let Ok((volumes, mut claims)) = inspect() else { return };
+    claims.retain(|claim| claim.is_provisioned && !claim.may_be_on(&volumes));
+    let Some(earlier) = earlier else {
+        let nodes = BTreeSet::from_iter(claims.iter().flat_map(|claim| &claim.nodes).cloned());
+        if !nodes.is_empty() {
+            println_escaped!(
+                "If a deleted claim on {} is back, run there: {RESTORE} NAMESPACE/CLAIM",
+                Vec::from_iter(nodes).join(" or ")
+            );
+        }
+        return;
+    };
+    for claim in claims.iter().filter(|claim| !earlier.contains(&claim.persistent_volume)) {
+        let node = &claim.nodes[0];
+        if let Some(volume) = claim.volume(&volumes.clone().of_other_node(node)) {
+            let error = failure(format!("{volume} is back, but only {node} can restore its files"));
+            agreement.leave_undone(
+                error.remedy(format!("Run there: {RESTORE} {}", shell_argument(&volume.name))),
+            );
+        }
     }
 }
 
