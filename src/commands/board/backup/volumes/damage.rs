@@ -59,7 +59,13 @@ pub fn check(
     let part = last.map_or_else(|| part_of(night, all.len()), |last| last.part.clone());
     let damage = |packs| Health::Damaged(Damage { part: part.clone(), packs });
     let Some(dir) = repository.dir() else {
-        let is_intact = passes(restic, &["check", "--with-cache", "--read-data-subset", &part])?;
+        // The unit's cache is new in each run. The owner's would hide damage to the files that it has,
+        // so restic makes a temporary one there.
+        let cache = match repository.variables.get(restic::CACHE) {
+            Some(dir) => format!("--cache-dir={dir}"),
+            None => "--with-cache".to_owned(),
+        };
+        let is_intact = passes(restic, &["check", &cache, "--read-data-subset", &part])?;
         return Ok(if is_intact { Health::Intact } else { damage(BTreeSet::new()) });
     };
     let damaged_packs = |part: &str| -> BTreeSet<String> {

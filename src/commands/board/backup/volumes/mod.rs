@@ -45,7 +45,7 @@ use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::copies::{
-    COMPLETE, Catalog, IN_USE, INCOMPLETE, Quality, Run, SavedCopy,
+    COMPLETE, Catalog, IN_USE, INCOMPLETE, Quality, Run, SavedCopy, trees_tag,
 };
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::restic::{self, ID_DIGITS, Restic};
@@ -62,6 +62,8 @@ use save::Outcome;
 const RESERVED_BYTES: u64 = 128 << 20;
 /// Any other disk keeps that much free too, unless it is more than this part of the disk.
 const MAX_RESERVED_PERCENT: u64 = 5;
+/// The most snapshots that one command marks. Each gets a tag that names the trees of all.
+const MAX_MARKED_TOGETHER: usize = 32;
 
 /// One run.
 struct Job {
@@ -248,8 +250,8 @@ impl Job {
             }
             let (oldest, rest) = expendable.split_at(expendable.len().div_ceil(2));
             // This also frees the space that the attempt has taken, which the next volume may need.
-            self.remove(&oldest.iter().map(String::as_str).collect(), true)?;
-            if oldest.is_empty() {
+            let is_removed = self.remove(&oldest.iter().map(String::as_str).collect(), true)?;
+            if oldest.is_empty() || !is_removed {
                 return Err(self.lack_of_space());
             }
             println_escaped!("{} does not fit, so its oldest copies have expired.", save.volume);
@@ -261,12 +263,13 @@ impl Job {
     /// Gives the snapshots that were `taken` the tags of their qualities.
     fn mark(&self, taken: &[Taken<'_>]) -> Result<()> {
         for (tag, wanted) in [(COMPLETE, Quality::Complete), (IN_USE, Quality::InUse)] {
-            let mut arguments = vec!["tag", "--add", tag, "--remove", INCOMPLETE];
             let ids = Vec::from_iter(
                 taken.iter().filter(|copy| copy.quality == wanted).map(|copy| &*copy.id),
             );
-            if !ids.is_empty() {
-                arguments.extend(ids);
+            for ids in ids.chunks(MAX_MARKED_TOGETHER) {
+                let trees = trees_tag(&self.restic, ids)?;
+                let arguments =
+                    [&["tag", "--add", tag, "--add", &trees, "--remove", INCOMPLETE], ids].concat();
                 self.restic.run_locking(&arguments)?.into_output("tag")?;
             }
         }
@@ -326,36 +329,46 @@ impl Job {
         if record.damage.is_some() || expired.is_empty() && !has_leftovers {
             return Ok(());
         }
-        self.remove(&expired, record.repaired_in.is_none())
+        self.remove(&expired, record.repaired_in.is_none()).map(drop)
     }
 
-    /// Removes the `expired` snapshots and, if it `prunes`, the data that no snapshot uses. It leaves
-    /// that for another night while another board uses the repository.
-    fn remove(&self, expired: &BTreeSet<&str>, prunes: bool) -> Result<()> {
+    /// Removes the `expired` snapshots and, if it `prunes`, the data that no snapshot uses. Returns
+    /// `false` if it leaves that for another night, because another board uses the repository.
+    fn remove(&self, expired: &BTreeSet<&str>, prunes: bool) -> Result<bool> {
+        let forget = Vec::from_iter(["forget"].into_iter().chain(expired.iter().copied()));
+        if !expired.is_empty() && !self.run_unless_locked(&forget)? {
+            return Ok(false);
+        }
+        if !prunes {
+            return Ok(true);
+        }
         // restic writes the data that it repacks before it removes any.
-        let limit = self
-            .free_bytes()
-            .map(|bytes| bytes.saturating_sub(self.reserve))
-            .map(|bytes| format!("--max-repack-size={}", bytes / 2));
-        let mut arguments = match (expired.is_empty(), prunes) {
-            (true, false) => return Ok(()),
-            (true, true) => vec!["prune"],
-            (false, false) => vec!["forget"],
-            (false, true) => vec!["forget", "--prune"],
-        };
-        arguments.extend(limit.as_deref().iter().chain(expired));
+        let spare = self.free_bytes().map(|bytes| bytes.saturating_sub(self.reserve));
+        let limit = spare.map(|bytes| format!("--max-repack-size={}", bytes / 2));
         let partial = self.restic.repository.access(|| self.partial_packs());
-        if self.restic.run(&arguments).is_err() {
-            if self.restic.is_locked()? {
-                println_lossy!(
-                    "Another process uses the repository, so old copies expire on another night."
-                );
-                return Ok(());
-            }
-            self.restic.run(&arguments)?;
+        if !self
+            .run_unless_locked(&Vec::from_iter(["prune"].into_iter().chain(limit.as_deref())))?
+        {
+            return Ok(false);
         }
         // restic has had the only lock since they were listed, so their writers have ended.
-        self.restic.repository.access(|| partial.iter().try_for_each(folder::remove))
+        self.restic.repository.access(|| partial.iter().try_for_each(folder::remove))?;
+        Ok(true)
+    }
+
+    /// Runs a command that needs the only lock. Returns `false` if another process has one.
+    fn run_unless_locked(&self, arguments: &[&str]) -> Result<bool> {
+        if self.restic.run(arguments).is_ok() {
+            return Ok(true);
+        }
+        if self.restic.is_locked()? {
+            println_lossy!(
+                "Another process uses the repository, so old copies expire on another night."
+            );
+            return Ok(false);
+        }
+        // The lock may have been a stale one, or may have just ended.
+        self.restic.run(arguments).map(|_| true)
     }
 
     /// The half-written packs, which `prune` overlooks.

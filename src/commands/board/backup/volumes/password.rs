@@ -36,10 +36,11 @@ pub fn open(
             "Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository."
         );
     }
-    if !restic.repository.is_missing()
-        && let Ok(catalog) = read()
-    {
-        return Ok(catalog);
+    if !restic.repository.is_missing() {
+        let catalog = read();
+        if catalog.is_ok() || restic.is_reachable() {
+            return catalog;
+        }
     }
     create(restic, &format!("{PASSWORD} does not open it")).map(|()| Catalog::default())
 }

@@ -11,6 +11,7 @@
 //! | `bramble-incomplete` | Each snapshot is taken with it, and keeps it after a read error or an interruption |
 //! | `bramble-volumes` | It takes that tag's place if restic has read everything, and no file has changed meanwhile |
 //! | `bramble-in-use` | It takes that place if files have changed during every attempt |
+//! | `bramble-trees=ID.ID…` | Beside those two: the starts of the ids of some trees of the run, including its own. `restic repair snapshots` cuts files and keeps the tags, but changes the tree |
 //! | `bramble-awaits=PATH` | Beside the first tag: the volume awaited its files, so these are not its own |
 //! | `bramble-copy-2=NUMBER` | The sequence number. All copies of one run have the same, which is higher than that of any earlier copy of the board or its volumes, also in its earlier repositories |
 //! | `bramble-night=NUMBER` | Counts the runs that were the first of their date |
@@ -66,6 +67,9 @@ const SPARSE: &str = "bramble-sparse=";
 const LEFT_OUT: &str = "bramble-left-out=";
 const DELETED: &str = "bramble-deleted=";
 const AWAITS: &str = "bramble-awaits=";
+const TREES: &str = "bramble-trees=";
+/// The digits of a tree's id that such a tag has.
+const TREE_DIGITS: usize = 8;
 const HOST_PREFIX: &str = "bramble@";
 /// The job of release 0.7.0's guide has saved its own units too.
 const GUIDES_UNITS: [&str; 2] =
@@ -79,6 +83,7 @@ struct Snapshot {
     /// RFC 3339, in the board's time zone.
     time: String,
     hostname: String,
+    tree: String,
     paths: Vec<PathBuf>,
     tags: Option<Vec<String>>,
 }
@@ -155,8 +160,11 @@ impl Catalog {
         let mut command = restic.command(&["snapshots", "--json", "--no-lock"]);
         let listing = restic::execute(&mut command, &|_| false)?;
         let has_warned = !listing.messages.is_empty();
-        let snapshots: Option<Vec<Snapshot>> =
-            restic::parse(&listing.into_output("snapshots").map_err(with_password_remedy)?)?;
+        let snapshots: Option<Vec<Snapshot>> = if listing.code == Some(1) && restic.is_reachable() {
+            Some(load_intact(restic, &restic.ids("snapshots")?))
+        } else {
+            restic::parse(&listing.into_output("snapshots").map_err(with_password_remedy)?)?
+        };
         let parents = parents(claimed);
         let list = |whole: &SavedCopy| {
             let dirs = Vec::from_iter(parents.iter().map(|parent| whole.path.join(parent)));
@@ -166,7 +174,7 @@ impl Catalog {
         };
         let snapshots = snapshots.unwrap_or_default();
         let mut catalog = Catalog::of(&snapshots, volumes, &list);
-        // restic skips a snapshot that it cannot load, and succeeds.
+        // Before 0.20, restic skips a snapshot that it cannot load, and succeeds.
         catalog.has_unreadable |= has_warned && restic.ids("snapshots")?.len() > snapshots.len();
         Ok(catalog)
     }
@@ -220,6 +228,26 @@ impl Catalog {
     }
 }
 
+fn load(restic: &Restic, ids: &[&str]) -> Result<Vec<Snapshot>> {
+    restic::parse(&restic.run(&[&["snapshots", "--json", "--no-lock"], ids].concat())?)
+}
+
+/// Those of the snapshots `ids` that restic can load. Since 0.20, one corrupt file fails a whole list.
+fn load_intact(restic: &Restic, ids: &[String]) -> Vec<Snapshot> {
+    let (first, second) = ids.split_at(ids.len() / 2);
+    let load_half = |half: &[String]| {
+        load(restic, &Vec::from_iter(half.iter().map(String::as_str)))
+            .unwrap_or_else(|_| if half.len() > 1 { load_intact(restic, half) } else { Vec::new() })
+    };
+    [first, second].into_iter().filter(|half| !half.is_empty()).flat_map(load_half).collect()
+}
+
+/// The tag that vouches for the present contents of the snapshots `ids`.
+pub(crate) fn trees_tag(restic: &Restic, ids: &[&str]) -> Result<String> {
+    let snapshots = load(restic, ids)?;
+    Ok(format!("{TREES}{}", Vec::from_iter(snapshots.iter().map(Snapshot::short_tree)).join(".")))
+}
+
 /// The copies of the directory `name` within the `board`'s volumes without a claim. An agent knows
 /// no claims, so it saves all volumes of a provisioner's `pathPattern` as their top directory.
 pub(crate) fn within(
@@ -263,6 +291,15 @@ impl Snapshot {
         self.tags.iter().flatten().filter_map(move |tag| tag.strip_prefix(key)).map(unescape)
     }
 
+    fn short_tree(&self) -> &str {
+        self.tree.get(..TREE_DIGITS).unwrap_or_default()
+    }
+
+    /// Whether its files have been changed since the job has marked it.
+    fn is_rewritten(&self) -> bool {
+        self.values(TREES).any(|trees| trees.split('.').all(|tree| tree != self.short_tree()))
+    }
+
     /// The fields that both formats have.
     fn common_fields(&self) -> Option<SavedCopy> {
         let is_guides = |path: &&PathBuf| GUIDES_UNITS.iter().any(|unit| *path == Path::new(unit));
@@ -275,6 +312,7 @@ impl Snapshot {
             (COMPLETE, Quality::Complete),
         ];
         let quality = match qualities.iter().find(|(tag, _)| self.has_tag(tag)) {
+            Some(_) if self.is_rewritten() => Quality::Incomplete,
             Some((_, quality)) => *quality,
             None if self.tags.as_ref().is_none_or(Vec::is_empty) => Quality::Unchecked,
             None => return None,
@@ -444,6 +482,7 @@ mod tests {
             id: day.to_string(),
             time: format!("2027-01-{day:02}T03:30:00.5+01:00"),
             hostname: host.into(),
+            tree: "0123456789".into(),
             paths: paths.iter().map(PathBuf::from).collect(),
             tags: Some(tags.iter().map(ToString::to_string).collect()),
         }
@@ -464,8 +503,16 @@ mod tests {
     #[test]
     fn only_tagged_snapshots_of_the_node_and_untagged_ones_of_its_path_are_its_own() {
         let own = [COMPLETE, "bramble-copy-2=1", "bramble-night=1", "bramble-name=a"];
+        let with = |tag| [&own[..], &[tag]].concat();
         for (host, paths, tags, expected) in [
             ("bramble@pi", &["/s/a"][..], &own[..], Some(Quality::Complete)),
+            (
+                "bramble@pi",
+                &["/s/a"],
+                &with("bramble-trees=ffffffff.01234567"),
+                Some(Quality::Complete),
+            ),
+            ("bramble@pi", &["/s/a"], &with("bramble-trees=ffffffff"), Some(Quality::Incomplete)),
             ("bramble@pi2", &["/s/a"], &own, None),
             ("bramble@pi", &["/s/a"], &own[..3], None),
             ("bramble@pi", &["/s/a"], &[own[0], own[1], own[2], "bramble-name=../a"], None),

@@ -36,7 +36,7 @@ const HAS_LOCKED: (u32, u32) = (0, 17);
 /// How often an earlier version's failure is blamed on a lock that has ended before anyone looked.
 const MAX_UNSEEN_LOCKS: usize = 3;
 /// restic's variable for its cache. The unit names a directory in memory.
-const CACHE: &str = "RESTIC_CACHE_DIR";
+pub const CACHE: &str = "RESTIC_CACHE_DIR";
 /// restic's variable for the host name. Since 0.17, it would hide the copies, which have their own.
 const HOST: &str = "RESTIC_HOST";
 /// How long another board's lock is waited for. Its first backup may take hours.
