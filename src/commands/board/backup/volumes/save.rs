@@ -25,10 +25,10 @@ use super::Job;
 use super::plan::Save;
 use super::writers::{MAX_FREEZE, Writers};
 use crate::board::machine::mounts::Mounts;
-use crate::board::model::volumes::STAGING;
 use crate::board::model::volumes::copies::{Quality, Run, SavedCopy};
 use crate::board::model::volumes::restic::{self, Finished};
 use crate::board::model::volumes::tree::{MARKERS, Tree};
+use crate::board::model::volumes::{BESIDE, STAGING};
 use crate::terminal::{CommandError, Result, failure};
 
 /// restic's exit code if it has saved a snapshot without some files.
@@ -184,7 +184,12 @@ impl Saver<'_> {
     }
 
     fn sync(&self) {
-        _ = File::open(&self.dir).map(rustix::fs::syncfs);
+        let mounts = Mounts::current().map_or(Vec::new(), |mounts| mounts.0);
+        let within =
+            mounts.iter().map(|mount| &mount.point).filter(|point| point.starts_with(&self.dir));
+        for dir in within.chain([&self.dir]) {
+            _ = File::open(dir).map(rustix::fs::syncfs);
+        }
     }
 
     fn scan(&self, earlier: Option<&Tree>) -> Tree {
@@ -223,6 +228,8 @@ impl Saver<'_> {
         let mut patterns = Vec::from_iter(tree.left_out.iter().map(contents));
         patterns.extend(MARKERS.map(|marker| format!("!{marker}")));
         patterns.extend(self.excluded.iter().map(|path| restic::pattern(path)));
+        // An agent saves nested volumes as one, so their restored copies are within it.
+        patterns.push(format!("{}/**/*{BESIDE}*", restic::pattern(&self.dir)));
         command.args(patterns.iter().map(|pattern| format!("--exclude={pattern}")));
         restic::execute(command.arg(&self.dir), &|_| self.job.is_full())
     }

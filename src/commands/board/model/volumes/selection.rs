@@ -33,7 +33,10 @@ pub fn fitting<'a>(
         let has_same_dir = || copy.volume.name == volume.name || copy.path == dir;
         match (&copy.volume.persistent_volume, &volume.persistent_volume) {
             (Some(saved), Some(wanted)) => {
-                saved == wanted || copy.volume.claim == volume.claim && has_same_dir()
+                let has_same_claim = copy.volume.claim == volume.claim;
+                // The owner may give the name of a deleted PersistentVolume to an unrelated one.
+                let is_related = volume.is_provisioned || has_same_claim || has_same_dir();
+                saved == wanted && is_related || has_same_claim && has_same_dir()
             }
             _ => is_own(copy) && has_same_dir(),
         }
@@ -202,10 +205,14 @@ pub mod tests {
             let volume = Volume {
                 persistent_volume: Some(persistent_volume.into()),
                 claim: Some(claim.into()),
+                is_provisioned: true,
                 ..Volume::unclaimed(dir)
             };
             assert_eq!(ids(&copies, &volume), expected, "{volume:?}");
         }
+        let by_hand = Volume { claim: Some("blog/www".into()), ..copies[1].volume.clone() };
+        assert_eq!(ids(&copies, &by_hand), "1");
+        assert_eq!(ids(&copies, &Volume { name: "www".into(), ..by_hand }), "");
         assert_eq!(ids(&copies, &Volume::unclaimed("a")), "2 1");
         assert_eq!(ids(&[copy(1, 1, None)], &copies[0].volume), "1");
     }

@@ -11,6 +11,8 @@ use rustix::fs::{
 use walkdir::WalkDir;
 use walkdir::os::unix::MetadataExt as _;
 
+use super::BESIDE;
+
 /// A directory that has one of these files is left out.
 pub const MARKERS: [&str; 2] = [".nobackup", "CACHEDIR.TAG"];
 /// The unit of `st_blocks`, in bytes.
@@ -48,9 +50,10 @@ impl Tree {
         let mut tree = Tree::default();
         let mut linked = HashSet::new();
         let mut sparse = Vec::new();
-        let mut entries = WalkDir::new(dir)
-            .into_iter()
-            .filter_entry(|entry| !excluded.iter().any(|dir| dir == entry.path()));
+        let mut entries = WalkDir::new(dir).into_iter().filter_entry(|entry| {
+            let is_restored_copy = entry.file_name().to_string_lossy().contains(BESIDE);
+            !is_restored_copy && !excluded.iter().any(|dir| dir == entry.path())
+        });
         while let Some(entry) = entries.next() {
             let Ok(entry) = entry else { continue };
             let Ok(file) = entry.metadata() else { continue };
