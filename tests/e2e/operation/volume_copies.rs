@@ -308,7 +308,19 @@ fn system_slow_old_card_displaces_no_newer_copy() {
     ));
     site.ok(&format!("rm {PHOTO}; cp -a image/. {STATE}; {RUN}"));
     assert!(warns_of_volumes(&site));
+    site.ok("mkdir /mnt/new; mount -t tmpfs none /mnt/new");
+    site.refuses("bramble backup /mnt/new --yes", 1, "the volumes await their files from /mnt/usb");
     site.ok(&format!("{RESTORE}; grep newer {PHOTO}"));
+
+    // This one is from before the first run.
+    site.ok(&format!("bramble backup; cp k3s {PHOTO}; rm {STATE}/*.json {PASSWORD}"));
+    site.run("bramble restore $(ls /mnt/usb/bramble/*.db.gz | tail -n 1) --yes")
+        .failure(1, "shop/data may be new, outdated");
+
+    // A refill that cannot read the repository leaves the volume awaiting its files.
+    site.ok(&format!("rm -r {DIR}; {RESTORE}; rm -r {DIR}; mv /mnt/usb/volumes /mnt/usb/away"));
+    site.run("bramble restore new.db --yes").failure(1, "the volumes are not restored");
+    assert!(warns_of_volumes(&site));
 }
 
 /// A cgroup that only this test uses.

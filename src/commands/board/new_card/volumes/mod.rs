@@ -75,7 +75,11 @@ impl VolumeRestore {
         let mut awaited = Awaited::read();
         // An agent's new card may have another name than its last one, whose copies are the newest.
         let former = awaited.as_ref().and_then(|awaited| awaited.host.as_ref());
-        let former = former.filter(|host| **host != volumes.node && boards.contains(*host));
+        let known = Saved::read(&own).and_then(|saved| saved.sequence);
+        let has_later_copy = |host: &str| {
+            copies.iter().any(|copy| copy.board == host && Some(copy.run.sequence) > known)
+        };
+        let former = former.filter(|host| **host != volumes.node && has_later_copy(host));
         let is_of_all = query.name.is_none() && query.member.is_none() && !query.is_refill;
         if let (Some(host), None, None) = (former, &record, &query.member) {
             query.member = Some(host.clone());
