@@ -420,15 +420,15 @@ fn system_agent_gets_its_volumes_back_before_or_after_its_installation() {
         site.ok(&format!("cmp k3s {PHOTO}; test -L {WANTS}/bramble-volumes.timer"));
     }
     // With a `pathPattern`, undo names a directory within one that the agent has saved.
-    let nested = format!("{STORAGE}/shop/data");
+    let nested = format!("{STORAGE}/blog/www");
     site.ok(&format!("install -D k3s {nested}/photo; {RUN}; rm -r {nested}; {RUN}"));
-    site.prints(&format!("{RESTORE} shop/data"), &["Restoring shop/data from copy 2"]);
+    site.prints(&format!("{RESTORE} blog/www"), &["Restoring blog/www from copy 2"]);
     site.ok(&format!("cmp k3s {nested}/photo"));
-    site.ok(&format!("{RESTORE} shop/data; ls -d {nested}.bramble-copy-2; {RUN}"));
+    site.ok(&format!("{RESTORE} blog/www; ls -d {nested}.bramble-copy-2; {RUN}"));
     assert!(
-        !site.ok(&format!("{RESTIC} ls latest --tag bramble-name=shop")).contains(".bramble-copy-")
+        !site.ok(&format!("{RESTIC} ls latest --tag bramble-name=blog")).contains(".bramble-copy-")
     );
-    site.refuses(&format!("{RESTORE} shop/typo"), 1, "has no copy");
+    site.refuses(&format!("{RESTORE} blog/typo"), 1, "has no copy");
 
     site.run_on(2, AGENT).success();
     let plan = format!("bramble cluster init {BOARDS} --ssh --dry-run");
