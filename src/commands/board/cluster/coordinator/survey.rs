@@ -1,7 +1,7 @@
 //! Inspects the boards through ssh. It reads only public files and the status page, so it asks for
 //! no password, and sends no key.
 
-use bramble_core::config::CLUSTER_RECORD_FILES;
+use bramble_core::config::{CLUSTER_RECORD_FILES, Scheme, Url};
 use bramble_core::plural::counted;
 use bramble_core::server::K3sReport;
 use serde::Deserialize;
@@ -139,8 +139,8 @@ pub fn describe(machine: &Machine) -> String {
 
 /// The host of a member's client URL, if it is a valid address of a board.
 fn address_of(member: &MemberView) -> Option<String> {
-    let (host, _) = member.client_urls.first()?.strip_prefix("https://")?.rsplit_once(':')?;
-    parse_address(host.trim_matches(['[', ']'])).ok()
+    let url = Url::parse(member.client_urls.first()?).ok()?;
+    if url.scheme == Scheme::Https { parse_address(url.hostname()).ok() } else { None }
 }
 
 fn script() -> String {
