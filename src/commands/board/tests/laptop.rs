@@ -45,9 +45,9 @@ impl Laptop {
         if self.directory.ca.is_none() && !matches!(command, Command::Init(_) | Command::NewCa(_)) {
             return Err("no directory".into());
         }
-        let inspect = |address: &str| boards.inspect(address);
+        let mut inspect = |address: &str| boards.inspect(address);
         let survey = if run.has_ssh {
-            explore(command.addresses(&self.directory), &self.directory, &inspect)
+            explore(command.addresses(&self.directory), &self.directory, &mut inspect)
         } else {
             Survey::new()
         };

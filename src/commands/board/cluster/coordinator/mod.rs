@@ -6,6 +6,7 @@
 //! workspace.rs  reads and writes the CA's directory
 //! survey.rs     inspects the boards
 //! plan/         derives the new directory and the installs, without I/O
+//! proposal.rs   words that plan, and chooses the question
 //! steps.rs      runs or prints the installs
 //! clients.rs    `client`, which changes no board
 //! ```
@@ -15,24 +16,20 @@
 pub mod clients;
 pub mod facts;
 pub mod plan;
+mod proposal;
 mod steps;
 pub mod survey;
 pub mod workspace;
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-
 use crate::board::model::k3s::handover::IF_LOST;
-use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::model::pki::roster::Board;
 use crate::board::model::remote::version;
-use crate::board::model::service::tuning::LOW_WEAR_ENDS;
 use crate::board::operation::pending;
-use crate::terminal::{CommandError, Plan, Question, Result};
+use crate::terminal::{CommandError, Result};
 use facts::{Machine, Survey};
-use plan::{Command, Install};
+use plan::{Command, Install, Rollout};
 use steps::Steps;
-use survey::Traits;
+use survey::{Traits, TraitsByAddress};
 use workspace::{Options, Workspace};
 
 /// One of the cluster's boards, as a command has found it through ssh.
@@ -53,125 +50,66 @@ pub struct Outcome {
 
 /// Runs a command.
 pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
-    let mut workspace =
-        Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
-    let is_removal = matches!(command, Command::Remove(_));
-    let traits = RefCell::new(BTreeMap::new());
-    let inspect = |address: &str| {
-        let board = command
-            .boards(&workspace.directory)
-            .into_iter()
-            .rfind(|board| board.addresses[0] == address);
-        let (machine, k3s) = survey::inspect(&options.ssh, address, board);
-        traits.borrow_mut().insert(address.to_owned(), k3s);
-        if !is_removal || !machine.card().is_some_and(|card| card.is_running) {
-            println_escaped!("{address}: {}", survey::describe(&machine));
-        }
-        machine
-    };
-    let directory = &workspace.directory;
-    let survey = if options.ssh.is_enabled {
-        survey::explore(command.addresses(directory), directory, &inspect)
-    } else {
-        Survey::new()
-    };
-    let mut traits = traits.take();
-    // The boards would refuse too, but only after the directory has changed.
-    if let Some(record) =
-        traits.values().flat_map(|k3s| &k3s.handover).find(|record| !record.stage.runs_bramble())
-    {
-        return Err(pending::refusal(IF_LOST, &record.command_line()));
+    let may_create = matches!(command, Command::Init(_) | Command::NewCa(_));
+    let mut workspace = Workspace::open(options, may_create)?;
+    let (survey, traits) = survey::take(command, &workspace.directory, &options.ssh);
+
+    check_no_handover(&traits)?;
+    let rollout =
+        plan::plan(command, &workspace.directory, &survey).map_err(CommandError::unchanged)?;
+    check_releases(&rollout, &traits)?;
+
+    if !options.consent.agree(&proposal::describe(command, &rollout, &traits, options))? {
+        return Ok(Outcome::default());
     }
-    let rollout = plan::plan(command, directory, &survey).map_err(CommandError::unchanged)?;
-    // A card that gets no folder does not count, so that it can still be revoked or removed.
+
+    workspace.save(rollout.directory.clone(), &rollout.renewed, &rollout.servers)?;
+    let incomplete = Steps { rollout: &rollout, options }.take()?;
+    Ok(Outcome { reached: trusted_boards(&rollout, &survey, traits), incomplete })
+}
+
+/// Fails during a change of k3s's datastore in which Bramble's cluster does not have the data. The
+/// boards would refuse too, but only after the directory has changed.
+fn check_no_handover(traits: &TraitsByAddress) -> Result<()> {
+    let mut records = traits.values().flat_map(|board| &board.handover);
+    match records.find(|record| !record.stage.runs_bramble()) {
+        Some(record) => Err(pending::refusal(IF_LOST, &record.command_line())),
+        None => Ok(()),
+    }
+}
+
+/// A card that gets no folder does not count, so that it can still be revoked or removed.
+fn check_releases(rollout: &Rollout, traits: &TraitsByAddress) -> Result<()> {
     for Install { board, .. } in &rollout.installs {
         if traits.get(&board.addresses[0]).is_some_and(|found| found.is_too_old) {
             return Err(version::refusal(&board.name).unchanged());
         }
     }
-    let lines = rollout.notes.iter().flat_map(|note| note.lines()).map(str::to_owned).collect();
-    let risks = Vec::from_iter(
-        traits.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()),
-    );
-    // The owner of a running Kubernetes should see which board's data founds the cluster.
-    let moves_k3s =
-        matches!(command, Command::Init(_)) && traits.values().any(|board| board.is_server);
-    let question = match rollout.question {
-        Some(question) => Question::Always(question.into()),
-        None if risks.is_empty() && !moves_k3s => Question::IfRisky,
-        None => Question::IfAttended,
-    };
-    let mut plan = Plan { lines, risks, question };
-    if matches!(command, Command::Init(_) | Command::Add(_) | Command::Sync(_)) {
-        plan.say(ELECTIONS_NOTICE);
-    }
-    let departing = match command {
-        Command::Remove(names) => Some(names.join(" and ")),
-        Command::Replace { dead, successor: Some(new) } if new.name != *dead => Some(dead.clone()),
-        _ => None,
-    };
-    if let Some(names) = departing
-        && traits.values().any(|found| found.knows_volumes)
-    {
-        plan.say(format!(
-            "Warning: any local volumes on {names} stay bound to that name. To use one on another board, see \"Move a volume\" in the manual."
-        ));
-    }
-    for (address, found) in &traits {
-        if found.is_agent && matches!(command, Command::Init(_) | Command::Add(_)) {
-            plan.say(format!(
-                "{address} is a k3s agent, and stays one. It has no API server, so Kubernetes still needs one of the servers."
-            ));
-        }
-        plan.lines.extend(
-            found
-                .discarded_timings
-                .iter()
-                .map(|warning| format!("Warning: on {address}, {warning}")),
-        );
-    }
-    if !rollout.installs.is_empty()
-        && (options.consent.dry_run
-            || !options.ssh.is_enabled
-            || traits.values().any(|found| found.is_server))
-    {
-        plan.say(
-            "A k3s server restarts if its settings or certificates change. Its pods keep running.",
-        );
-    }
-    let steps = Steps { rollout: &rollout, options };
-    if options.consent.dry_run {
-        steps.describe(&mut plan);
-        if options.ssh.is_enabled
-            && matches!(
-                command,
-                Command::Init(_) | Command::Add(_) | Command::Replace { .. } | Command::Sync(_)
-            )
-        {
-            plan.say("A board that lacks k3s's keys and settings, or the backups' destination, would get those of another.");
-        }
-    }
-    if !options.consent.agree(&plan)? {
-        return Ok(Outcome::default());
-    }
-    workspace.save(rollout.directory.clone(), &rollout.renewed, &rollout.servers)?;
-    let incomplete = steps.take()?;
-    let mut reached = Vec::new();
+    Ok(())
+}
+
+/// The surveyed boards that hold valid keys after `rollout`. A machine that the plan has denied its
+/// folder must get no other secret either.
+fn trusted_boards(
+    rollout: &Rollout,
+    survey: &Survey,
+    mut traits: TraitsByAddress,
+) -> Vec<Surveyed> {
     let directory = &rollout.directory;
+    let mut trusted = Vec::new();
     for board in &directory.record.roster.boards {
         let address = &board.addresses[0];
-        let card = survey.get(address).and_then(Machine::card);
-        let was_member = card.is_some_and(|card| {
+        let was_member = survey.get(address).and_then(Machine::card).is_some_and(|card| {
             directory.owns(card)
                 && card.name == board.name
                 && !card.is_revoked_by(&directory.record)
         });
-        // A machine that the plan has denied its folder must get no other secret either.
-        let is_trusted =
-            was_member || rollout.installs.iter().any(|install| install.board.name == board.name);
-        if is_trusted && let Some(traits) = traits.remove(address) {
-            reached.push(Surveyed { board: board.clone(), was_member, traits });
+        let gets_folder = rollout.installs.iter().any(|install| install.board.name == board.name);
+        if (was_member || gets_folder)
+            && let Some(traits) = traits.remove(address)
+        {
+            trusted.push(Surveyed { board: board.clone(), was_member, traits });
         }
     }
-    Ok(Outcome { reached, incomplete })
+    trusted
 }

@@ -1,12 +1,15 @@
 //! Inspects the boards through ssh. It reads only public files and the status page, so it asks for
 //! no password, and sends no key.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use bramble_core::config::{CLUSTER_RECORD_FILES, Scheme, Url};
 use bramble_core::plural::counted;
 use bramble_core::server::K3sReport;
 use serde::Deserialize;
 
 use super::facts::{Card, Directory, Machine, MemberView, Survey};
+use super::plan::Command;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
 use crate::board::machine::paths::{
     BACKUP_DROP_IN, CLUSTER_DROP_IN, HANDOVER_JOURNAL, OWNERS_VARIABLES, TUNING_DROP_IN,
@@ -36,15 +39,39 @@ struct StatusPage {
     members: Vec<MemberView>,
 }
 
+/// The [`Traits`] of the machine at each inspected address.
+pub type TraitsByAddress = BTreeMap<String, Traits>;
+
+/// Inspects the boards that `command` concerns, and prints a line about each. Without `--ssh`, the
+/// results are empty.
+pub fn take(command: &Command, directory: &Directory, ssh: &Ssh) -> (Survey, TraitsByAddress) {
+    let mut traits = TraitsByAddress::new();
+    if !ssh.is_enabled {
+        return (Survey::new(), traits);
+    }
+    let boards = command.boards(directory);
+    let is_removal = matches!(command, Command::Remove(_));
+    let survey = explore(command.addresses(directory), directory, &mut |address| {
+        let board = boards.iter().copied().rfind(|board| board.addresses[0] == address);
+        let (machine, found) = inspect(ssh, address, board);
+        traits.insert(address.to_owned(), found);
+        if !is_removal || !machine.card().is_some_and(|card| card.is_running) {
+            println_escaped!("{address}: {}", describe(&machine));
+        }
+        machine
+    });
+    (survey, traits)
+}
+
 /// Inspects `addresses`, and those of all boards that the cluster's cards know. One at a time,
 /// because ssh may prompt.
 pub fn explore(
     addresses: Vec<String>,
     directory: &Directory,
-    inspect: &dyn Fn(&str) -> Machine,
+    inspect: &mut dyn FnMut(&str) -> Machine,
 ) -> Survey {
     let mut survey = Survey::new();
-    let mut pending = std::collections::VecDeque::from(addresses);
+    let mut pending = VecDeque::from(addresses);
     while let Some(address) = pending.pop_front() {
         if survey.contains_key(&address) || survey.len() == MAX_ADDRESSES {
             continue;
@@ -95,7 +122,7 @@ pub struct Traits {
 }
 
 /// Inspects one address, which may be that of a known `board`.
-pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Traits) {
+fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Traits) {
     let output = &match ssh.output_of(address, &script()) {
         Ok(output) => output,
         Err(_) if board.is_some_and(|board| ssh.try_name(board)) => {
@@ -122,7 +149,7 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
 }
 
 /// One line about a machine, which follows its address.
-pub fn describe(machine: &Machine) -> String {
+fn describe(machine: &Machine) -> String {
     match machine {
         Machine::Unreachable(why) => why.clone(),
         Machine::Standalone { keys: Some(keys) } => {
