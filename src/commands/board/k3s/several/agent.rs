@@ -9,12 +9,13 @@ use std::time::Duration;
 use bramble_core::error::Fault;
 use serde::Serialize;
 
-use super::protocol::{AgentRequest, GREETING, RESPONSE, Step};
+use super::protocol::{AgentRequest, Step};
 use super::{enter, inspect, invitation, leave};
 use crate::board::machine::access;
 use crate::board::machine::paths::CLAIM;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::roster::RosterFile;
+use crate::board::model::remote::link::{GREETING, RESPONSE};
 use crate::board::model::remote::ssh::folder_files;
 use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::terminal::{Consent, Plan, Result, failure, misuse};

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use super::plan::{self, Round, SERVERS};
 use super::protocol::{AgentRequest, Report, Step};
-use super::session::AgentLink;
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::plan::Command;
@@ -20,6 +19,7 @@ use crate::board::machine::folder::INSTALLED;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::model::pki::roster::{Board, Roster, RosterFile};
+use crate::board::model::remote::link::AgentLink;
 use crate::board::model::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use super::invitation::{Accepted, Instructions, Invitation, Terms};
 use super::protocol::AgentRequest;
-use super::session::AgentLink;
 use crate::board::cluster::coordinator::Surveyed;
 use crate::board::cluster::coordinator::plan::Command;
+use crate::board::model::remote::link::AgentLink;
 use crate::board::model::remote::ssh::Ssh;
 use crate::terminal::{CommandError, Result, print_lines};
 

@@ -4,7 +4,6 @@
 //! ```text
 //! protocol.rs     the steps, and what a board reports
 //! plan.rs         checks the reports, and chooses the next step, without I/O
-//! session.rs      the connection to one board
 //! coordinator.rs  asks the owner, and has the boards take the steps
 //! agent.rs        `k3s step`, the board's end of the connection
 //! inspect.rs      a board's report
@@ -27,6 +26,5 @@ mod invitation;
 mod leave;
 pub mod plan;
 pub mod protocol;
-mod session;
 
 pub use invitation::Terms;

@@ -6,11 +6,6 @@ use super::invitation::{Invitation, Terms};
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::terminal::CommandError;
 
-/// The board's first line. Both ends must be of the same release.
-pub const GREETING: &str = concat!("bramble-ready ", env!("CARGO_PKG_VERSION"));
-/// Starts the line with a response. Any other line is for the owner.
-pub const RESPONSE: &str = "bramble-response ";
-
 /// A change to one board. Each can be repeated after an interruption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -118,6 +118,11 @@ pub fn is_local(authority: &str) -> Result<bool, String> {
     Ok(resolve(authority)?.into_iter().any(is_routed))
 }
 
+/// Whether a board's `address` belongs to this machine. One that does not resolve does not.
+pub fn has_address(address: &str) -> bool {
+    is_local(&format!("{address}:{PEER_PORT}")) == Ok(true)
+}
+
 /// Whether a server listens at `host:port`. It is false only if the host itself refuses the
 /// connection.
 pub fn is_listening(authority: &str) -> Result<bool, String> {

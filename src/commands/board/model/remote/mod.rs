@@ -5,9 +5,11 @@
 //! probe.rs       asks members that may have no quorum
 //! waiting.rs     asks members that wait at startup
 //! version.rs     refuses boards whose release is too old
+//! link.rs        the connection to the agent on another board
 //! ssh.rs         runs commands on other boards
 //! ```
 
+pub mod link;
 pub mod membership;
 pub mod probe;
 pub mod ssh;

@@ -4,14 +4,18 @@
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::protocol::{AgentRequest, GREETING, RESPONSE};
-use crate::board::cluster::member::install::check_is_this_board;
+use super::membership::has_address;
+use super::ssh::{SSH_FAILED, Ssh};
 use crate::board::model::pki::roster::Board;
-use crate::board::model::remote::ssh::{SSH_FAILED, Ssh};
 use crate::terminal::{Result, failure};
 
+/// The board's first line. Both ends must be of the same release.
+pub const GREETING: &str = concat!("bramble-ready ", env!("CARGO_PKG_VERSION"));
+/// Starts the line with a response. Any other line is for the owner.
+pub const RESPONSE: &str = "bramble-response ";
 /// sudo's prompt, which ends a line. sudo-rs puts words of its own before it.
 const PASSWORD_PROMPT: &str = "bramble-password";
 const MAX_LINE_BYTES: u64 = 1 << 20;
@@ -31,7 +35,7 @@ impl AgentLink {
             r#"exec 2>&1; [ $(id -u) = 0 ] && exec {serve}; exec sudo -S -p "$(printf "{PASSWORD_PROMPT}\n ")" {serve}"#
         );
         let mut command = ssh.session(&board.addresses[0], &script);
-        if check_is_this_board(board).is_ok() {
+        if board.addresses.iter().any(|address| has_address(address)) {
             command = Command::new("sh");
             command.args(["-c", &script]);
         }
@@ -80,7 +84,7 @@ impl AgentLink {
     }
 
     /// Sends a request. A failure shows in [`AgentLink::receive`].
-    pub fn send(&mut self, request: &AgentRequest) {
+    pub fn send(&mut self, request: &impl Serialize) {
         self.write_line(&bramble_core::json::to_string(request));
     }
 
@@ -100,7 +104,7 @@ impl AgentLink {
     }
 
     /// Sends a request, and waits for its result.
-    pub fn call<T: DeserializeOwned>(&mut self, request: &AgentRequest) -> Result<T> {
+    pub fn call<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> Result<T> {
         self.send(request);
         self.receive()
     }
