@@ -42,7 +42,7 @@ mod wrap;
 pub(crate) use error::{CommandError, Result, failure, misuse};
 pub use exit::Exit;
 pub use prompt::{
-    ADD_YES, Consent, DRY_RUN, Plan, Question, ask, choose, choose_several, is_confirmed, label,
-    print_lines, warn,
+    ADD_YES, Consent, DRY_RUN, Plan, Question, RELAYED_QUESTION, ask, choose, choose_several,
+    has_terminal, is_confirmed, label, print_lines, relay_questions, warn,
 };
 pub use wrap::{LABEL_WIDTH, wrap_for};

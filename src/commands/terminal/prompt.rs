@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::io::{IsTerminal as _, stdin};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Result, failure};
 
@@ -9,6 +10,21 @@ use super::{Result, failure};
 pub const DRY_RUN: &str = "Dry run: nothing was changed.";
 /// The usual remedy if a question finds no terminal.
 pub const ADD_YES: &str = "To go ahead, add --yes";
+/// Starts the line with a question for an operator on another machine.
+pub const RELAYED_QUESTION: &str = "bramble-question ";
+
+static RELAYS_QUESTIONS: AtomicBool = AtomicBool::new(false);
+
+/// Asks all questions through the standard output and input from now on. This process is a part of
+/// another machine's command, which has a terminal.
+pub fn relay_questions() {
+    RELAYS_QUESTIONS.store(true, Ordering::Relaxed);
+}
+
+/// Whether a question would reach a terminal.
+pub fn has_terminal() -> bool {
+    RELAYS_QUESTIONS.load(Ordering::Relaxed) || stdin().is_terminal()
+}
 
 /// The flags that decide whether a command carries out its plan.
 #[derive(Clone, Copy)]
@@ -77,7 +93,7 @@ impl Consent {
 
     /// Whether an operator is there to answer questions.
     pub fn can_ask(self) -> bool {
-        !self.yes && stdin().is_terminal()
+        !self.yes && has_terminal()
     }
 }
 
@@ -130,7 +146,7 @@ fn confirm(question: &str, yes: bool) -> Result<()> {
 /// Asks `question` on the terminal, and fails unless the answer is yes. Without a terminal, the
 /// error names `remedy`.
 fn confirm_on_terminal(question: &str, remedy: &str) -> Result<()> {
-    if !stdin().is_terminal() {
+    if !has_terminal() {
         return Err(failure("there is no terminal on which to confirm this")
             .unchanged()
             .remedy(remedy));
@@ -145,8 +161,12 @@ pub fn is_confirmed(question: &str) -> Result<bool> {
 
 /// Prints `prompt`, and returns the trimmed answer. It is empty at the end of the input.
 pub fn ask(prompt: &str) -> Result<String> {
-    // Without the prompt, the answer still decides.
-    _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
+    if RELAYS_QUESTIONS.load(Ordering::Relaxed) {
+        println_lossy!("\n{RELAYED_QUESTION}{prompt}");
+    } else {
+        // Without the prompt, the answer still decides.
+        _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
+    }
     let mut answer = String::new();
     stdin()
         .read_line(&mut answer)

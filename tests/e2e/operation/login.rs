@@ -38,11 +38,12 @@ fn system_init_logs_in_by_name_if_that_is_the_same_machine() {
     let Some(mut site) = Site::boot() else { return };
     let init = format!("bramble cluster init {BOARDS} --ssh --yes");
     site.boards.boot_new_card(3);
-    // A folder, with its keys, is copied to a temporary directory.
-    site.run_on(3, r"printf '#!/bin/sh\ntouch /root/copied; exit 1\n' >/run/bin/mktemp; chmod +x /run/bin/mktemp").success();
+    // A folder, with its keys, is copied to a temporary directory there.
+    let last_change = || site.run_on(3, "stat -c %y /run").success();
+    let before = last_change();
     accept_only_names(&site, "pi3");
-    site.run(&init).failure(1, "pi2");
-    assert_eq!(site.run_on(3, "ls").success(), "");
+    site.refuses(&init, 1, "cannot inspect pi2: ssh cannot connect");
+    assert_eq!(last_change(), before);
     accept_only_names(&site, "pi2");
     site.ok(&init);
     assert_eq!(site.boards.voters(1), ["pi1", "pi2"]);
@@ -60,12 +61,31 @@ fn system_password_prompt_of_sudo_rs_is_recognised() {
     site.refuses(SWITCH_ALL, 1, "sudo needs a password");
 }
 
+#[test]
+fn system_ordinary_user_finds_what_root_does() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let plan = || site.ok(&format!("bramble cluster init {BOARDS} --ssh --dry-run"));
+    site.ok("bramble k3s switch --low-wear --yes");
+    let as_root = plan();
+    assert!(as_root.contains("pi1 founds the cluster") && as_root.contains("wear"), "{as_root}");
+    let user = "setpriv --reuid=1000 --regid=1000 --clear-groups sh";
+    site.boards.sh(&format!(r#"sed -i 's|sh -ec "cd|{user} -ec "cd|' bin/ssh"#)).success();
+    assert_eq!(plan(), as_root);
+}
+
 /// Without D-Bus, systemctl works only for root, and the survey runs as an ordinary user.
 #[test]
 fn system_members_count_as_running_without_systemctl() {
     let Some(site) = Start::Cluster.boot() else { return };
-    site.on_all(r"cd /run/bin; cp systemctl real; umount -l systemctl; printf '#!/bin/sh\ncase $* in *=LoadState,SubState,StatusText) exit 1 ;; esac\nexec real $*\n' >systemctl; chmod +x systemctl");
+    site.on_all(r"cd /run/bin; cp systemctl real; umount -l systemctl; printf '#!/bin/sh\ncase $SUDO_USER$1 in show) exit 1 ;; esac\nexec real $*\n' >systemctl; chmod +x systemctl");
+    let set_sudo = |script: &str| {
+        site.on_all(&format!(r"cd /run/bin; printf '#!/bin/sh\n{script}\n' >sudo; chmod +x sudo"));
+    };
+    site.on_all("umount /run/bin/sudo");
+    set_sudo("exit 1");
     site.prints("bramble cluster remove pi2 --ssh --dry-run", &["Plan: remove pi2"]);
     site.run_on(2, "systemctl stop bramble").success();
     site.prints("bramble cluster sync --ssh --dry-run", &["--ssh-user root"]);
+    set_sudo("[ $1 = -n ] && shift && SUDO_USER=pi exec $*");
+    site.prints("bramble cluster sync --ssh --dry-run", &["pi1, running", "pi2, not running"]);
 }

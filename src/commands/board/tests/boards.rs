@@ -3,7 +3,8 @@
 
 use bramble_core::pb::etcdserverpb::Member;
 
-use crate::board::cluster::coordinator::facts::{Card, Machine, MemberView};
+use crate::board::cluster::agent::inspection::MemberView;
+use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::coordinator::plan::Install;
 use crate::board::cluster::member::install_plan::{Action, Doubt, Folder, InstallFacts};
 use crate::board::cluster::member::recover::check_quorum_is_lost;

@@ -5,6 +5,7 @@
 //! systemd. It sets up, grows, replaces and renews a cluster under load. Then each board command is
 //! killed at every call of `systemctl`, and the test follows the status's advice.
 
+mod agent;
 pub mod boards;
 mod changes;
 mod install;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_core::net::tls::key_list::Fingerprint;
 
+use crate::board::cluster::agent::inspection::MemberView;
 use crate::board::model::pki::client_folder;
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::Board;
@@ -31,6 +32,8 @@ pub type Survey = BTreeMap<String, Machine>;
 pub enum Machine {
     /// It cannot be inspected, for this reason.
     Unreachable(String),
+    /// It is alive, but cannot be inspected, because it has this release of Bramble.
+    OtherRelease(String),
     /// It has no usable cluster settings. `keys` counts those in its store, if its server tells.
     Standalone {
         keys: Option<u64>,
@@ -49,18 +52,6 @@ pub struct Card {
     pub is_running: bool,
     /// Its member's view. It is empty if the member is stopped, or has no status page.
     pub members: Vec<MemberView>,
-}
-
-/// A row of a status page's member list.
-#[derive(Clone, Debug, Default, serde::Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct MemberView {
-    pub name: String,
-    #[serde(rename = "clientURLs")]
-    pub client_urls: Vec<String>,
-    pub is_leader: bool,
-    pub is_learner: bool,
-    pub is_reachable: bool,
 }
 
 impl Directory {
@@ -90,7 +81,7 @@ impl Machine {
     pub fn card(&self) -> Option<&Card> {
         match self {
             Machine::Installed(card) => Some(card),
-            Machine::Unreachable(_) | Machine::Standalone { .. } => None,
+            Machine::Unreachable(_) | Machine::OtherRelease(_) | Machine::Standalone { .. } => None,
         }
     }
 }

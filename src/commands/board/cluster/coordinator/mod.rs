@@ -21,15 +21,15 @@ mod steps;
 pub mod survey;
 pub mod workspace;
 
+use crate::board::cluster::agent::inspection::Traits;
 use crate::board::model::k3s::handover::IF_LOST;
 use crate::board::model::pki::roster::Board;
-use crate::board::model::remote::version;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Result};
 use facts::{Machine, Survey};
-use plan::{Command, Install, Rollout};
+use plan::{Command, Rollout};
 use steps::Steps;
-use survey::{Traits, TraitsByAddress};
+use survey::TraitsByAddress;
 use workspace::{Options, Workspace};
 
 /// One of the cluster's boards, as a command has found it through ssh.
@@ -57,7 +57,6 @@ pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
     check_no_handover(&traits)?;
     let rollout =
         plan::plan(command, &workspace.directory, &survey).map_err(CommandError::unchanged)?;
-    check_releases(&rollout, &traits)?;
 
     if !options.consent.agree(&proposal::describe(command, &rollout, &traits, options))? {
         return Ok(Outcome::default());
@@ -76,16 +75,6 @@ fn check_no_handover(traits: &TraitsByAddress) -> Result<()> {
         Some(record) => Err(pending::refusal(IF_LOST, &record.command_line())),
         None => Ok(()),
     }
-}
-
-/// A card that gets no folder does not count, so that it can still be revoked or removed.
-fn check_releases(rollout: &Rollout, traits: &TraitsByAddress) -> Result<()> {
-    for Install { board, .. } in &rollout.installs {
-        if traits.get(&board.addresses[0]).is_some_and(|found| found.is_too_old) {
-            return Err(version::refusal(&board.name).unchanged());
-        }
-    }
-    Ok(())
 }
 
 /// The surveyed boards that hold valid keys after `rollout`. A machine that the plan has denied its

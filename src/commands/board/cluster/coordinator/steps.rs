@@ -5,17 +5,14 @@ use bramble_core::escape::shell_word;
 
 use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
-use crate::board::machine::folder::{INSTALLED, ROSTER};
+use crate::board::cluster::agent::{ClusterRequest, InstallFlags};
 use crate::board::model::pki::roster::Board;
-use crate::terminal::{CommandError, Plan, Result, failure, warn};
+use crate::board::model::remote::link::{AgentLink, Privilege};
+use crate::board::model::remote::ssh::folder_files;
+use crate::terminal::{CommandError, Plan, Result, failure, has_terminal, warn};
 
-/// Stops the service of a removed board for good. Its store stays in place.
+/// The command with which the owner takes the step [`ClusterRequest::Disable`].
 const DISABLE: &str = "systemctl disable --now bramble";
-
-/// A shell condition. The address of `board` may belong to another machine by now.
-fn is_this_board(board: &Board) -> String {
-    format!("grep -qx \"this {}\" {INSTALLED}/{ROSTER}", board.name)
-}
 
 /// The steps of a plan.
 pub struct Steps<'a> {
@@ -60,12 +57,7 @@ impl Steps<'_> {
         let gaps = [self.rollout.gaps.clone(), self.install()?].concat();
         for board in &self.rollout.disabled {
             let name = &board.name;
-            let disable = format!("{DISABLE} --quiet");
-            match self.options.ssh.run_as_root_if(
-                &board.addresses[0],
-                &is_this_board(board),
-                &disable,
-            ) {
+            match self.request(board, &ClusterRequest::Disable(name.clone())) {
                 Ok(()) => println_lossy!("{name} is removed, and its bramble.service is off."),
                 Err(why) => println_escaped!(
                     "{name} is removed, but {why}. If it still runs, run `sudo {DISABLE}` there."
@@ -95,23 +87,37 @@ impl Steps<'_> {
     /// Gives the k3s of each removed board its new key and the remaining members, before those refuse
     /// the old key.
     fn redirect_servers(&self) {
-        let flags = self.redirect_flags();
         for board in &self.rollout.servers {
             let name = &board.name;
             println_lossy!("Pointing any k3s server on {name} at the other members.");
-            let dir = self.options.dir.join(name);
-            if let Err(why) = self.options.ssh.install(&board.addresses[0], &dir, &flags) {
+            if let Err(why) = self.send_folder(board, self.redirect_flags()) {
                 println_escaped!(
                     "Warning: {why}. If {name} stays a k3s server, upgrade its Bramble to this release, and run: {}",
-                    self.install_line(board, &flags)
+                    self.install_line(board, &self.redirect_flags())
                 );
             }
         }
     }
 
-    /// The flags with which `cluster install` does that, each after a space.
-    fn redirect_flags(&self) -> String {
-        self.rollout.disabled.iter().map(|board| format!(" --remove {}", board.name)).collect()
+    /// The flags with which `cluster install` does that.
+    fn redirect_flags(&self) -> InstallFlags {
+        let remove = self.rollout.disabled.iter().map(|board| board.name.clone()).collect();
+        InstallFlags { remove, ..InstallFlags::default() }
+    }
+
+    /// Has `board` install its folder.
+    fn send_folder(&self, board: &Board, flags: InstallFlags) -> Result<()> {
+        let files = folder_files(&self.options.dir.join(&board.name)).map_err(failure)?;
+        let request = ClusterRequest::Install { files, flags, is_attended: has_terminal() };
+        let name = &board.name;
+        self.request(board, &request)
+            .map_err(|error| error.within(&format!("cannot install the folder of {name}:")))
+    }
+
+    /// Has the agent on `board` carry out `request` as root.
+    fn request(&self, board: &Board, request: &ClusterRequest) -> Result<()> {
+        AgentLink::connect(&self.options.ssh, &board.addresses[0], Privilege::Root)?
+            .call_attended(request)
     }
 
     /// Returns the failures of the installs that only warn, each as a phrase with its remedy.
@@ -121,10 +127,9 @@ impl Steps<'_> {
             let name = &install.board.name;
             let host = &install.board.addresses[0];
             println_lossy!("Installing the folder of {name} on {host}.");
-            let outcome =
-                self.options.ssh.install(host, &self.options.dir.join(name), &self.flags(install));
-            if let Err(why) = &outcome {
-                failures.push(format!("cannot install the folder of {name}: {why}"));
+            let outcome = self.send_folder(&install.board, self.flags(install));
+            if let Err(error) = &outcome {
+                failures.push(error.to_string());
             }
             outcome.is_ok()
         });
@@ -150,20 +155,17 @@ impl Steps<'_> {
         format!("{user} --out {}", shell_word(&self.options.dir))
     }
 
-    /// The flags of `cluster install`, each after a space. They need no quoting.
-    fn flags(&self, install: &Install) -> String {
-        let switches = [
-            (install.new_cluster, " --new-cluster"),
-            (install.no_wait, " --no-wait"),
-            (install.is_new && self.options.consent.yes, " --yes"),
-        ];
-        let switches =
-            switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.to_owned());
-        switches.chain(install.remove.iter().map(|name| format!(" --remove {name}"))).collect()
+    fn flags(&self, install: &Install) -> InstallFlags {
+        InstallFlags {
+            new_cluster: install.new_cluster,
+            no_wait: install.no_wait,
+            yes: install.is_new && self.options.consent.yes,
+            remove: install.remove.clone(),
+        }
     }
 
     /// The shell command that copies the folder of `board` there, and installs it with `flags`.
-    fn install_line(&self, board: &Board, flags: &str) -> String {
+    fn install_line(&self, board: &Board, flags: &InstallFlags) -> String {
         let ssh = &self.options.ssh;
         let name = &board.name;
         let source = shell_word(&self.options.dir.join(name));

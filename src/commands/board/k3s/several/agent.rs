@@ -1,21 +1,21 @@
 //! `k3s step`: takes this board's steps, for a coordinator or for an owner without ssh.
 
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use bramble_core::error::Fault;
-use serde::Serialize;
 
 use super::protocol::{AgentRequest, Step};
 use super::{enter, inspect, invitation, leave};
+use crate::board::cluster;
 use crate::board::machine::access;
 use crate::board::machine::paths::CLAIM;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::roster::RosterFile;
-use crate::board::model::remote::link::{GREETING, RESPONSE};
+use crate::board::model::remote::link::{self, respond};
+use crate::board::model::remote::membership::has_address;
 use crate::board::model::remote::ssh::folder_files;
 use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::terminal::{Consent, Plan, Result, failure, misuse};
@@ -27,9 +27,8 @@ pub fn run(
     timeout: Duration,
     invocation: &Invocation,
 ) -> Result<()> {
-    access::check_is_root("k3s step changes the service")?;
     if name == "serve" {
-        return serve();
+        return serve(argument);
     }
     let _lock = lock()?;
     operation::run(Kind::Servers, None, invocation, |operation| {
@@ -94,26 +93,32 @@ fn check_can_prepare(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn serve() -> Result<()> {
-    println_lossy!("\n{GREETING}");
+/// Answers requests until the connection ends. With an `address`, fails unless this machine has it.
+fn serve(address: Option<&str>) -> Result<()> {
+    if let Some(address) = address
+        && !has_address(address)
+    {
+        return Err(failure(format!("this machine does not have the address {address}")));
+    }
+    link::greet();
+    // The coordinator has asked the owner.
+    let agreed =
+        |dry_run| Invocation { consent: Consent { dry_run, yes: true }, endpoints: Vec::new() };
     let mut has_claimed = false;
-    for line in io::stdin().lines().map_while(Result::ok) {
-        let request = serde_json::from_str(&line)
-            .map_err(|_| failure("`k3s step serve` is for `k3s switch --ssh`"))?;
-        let _lock = lock()?;
-        // The coordinator has asked the owner.
-        let consent =
-            Consent { dry_run: matches!(request, AgentRequest::Inspect { .. }), yes: true };
-        let invocation = &Invocation { consent, endpoints: Vec::new() };
+    while let Some(request) = link::next_request() {
+        let request = request?;
+        // The steps of a cluster command need no claim, and `install` takes the board's own lock.
+        let _lock = if matches!(request, AgentRequest::Cluster(_)) { None } else { Some(lock()?) };
         match request {
-            AgentRequest::Inspect { boards, this } => {
-                respond(operation::run(Kind::Servers, None, invocation, |_| {
+            AgentRequest::Cluster(request) => cluster::agent::answer(request),
+            AgentRequest::Report { boards, this } => {
+                respond(operation::run(Kind::Servers, None, &agreed(true), |_| {
                     inspect::named(&boards, this)
                 }))
             }
             AgentRequest::Invite => respond(invitation::issue()),
             AgentRequest::Accept(invitation, terms) => {
-                respond(Ok(invitation::accept(&invitation, &terms, invocation)))
+                respond(Ok(invitation::accept(&invitation, &terms, &agreed(false))))
             }
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
@@ -126,7 +131,7 @@ fn serve() -> Result<()> {
                 };
                 respond(
                     check_claim()
-                        .and_then(|()| operation::run(Kind::Servers, None, invocation, take)),
+                        .and_then(|()| operation::run(Kind::Servers, None, &agreed(false), take)),
                 );
             }
         }
@@ -134,12 +139,9 @@ fn serve() -> Result<()> {
     Ok(())
 }
 
-fn respond(result: Result<impl Serialize>) {
-    println_lossy!("\n{RESPONSE}{}", bramble_core::json::to_string(&result));
-}
-
-/// Waits for the step of a coordinator that may have vanished.
+/// Waits for the step of a coordinator that may have vanished. It needs root.
 fn lock() -> Result<File> {
+    access::check_is_root("k3s step changes the service")?;
     let failed = |error| Fault::io("lock", Path::new(CLAIM), &error);
     let file = File::options().create(true).append(true).mode(0o600).open(CLAIM).map_err(failed)?;
     if file.try_lock().is_err() {

@@ -106,7 +106,7 @@ impl<'a> Coordinator<'a> {
         };
         for (this, board) in boards.iter().enumerate() {
             let mut session = AgentLink::open(&options.ssh, board)?;
-            coordinator.reports.push(session.call(&AgentRequest::Inspect {
+            coordinator.reports.push(session.call(&AgentRequest::Report {
                 boards: boards.iter().map(Board::argument).collect(),
                 this,
             })?);

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::invitation::{Invitation, Terms};
+use crate::board::cluster::agent::ClusterRequest;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::terminal::CommandError;
 
@@ -88,7 +89,7 @@ impl Step {
 #[derive(Serialize, Deserialize)]
 pub enum AgentRequest {
     /// Returns a [`Report`], and changes nothing. `this` is the board's place among `boards`.
-    Inspect { boards: Vec<String>, this: usize },
+    Report { boards: Vec<String>, this: usize },
     /// Ends the authority of any other coordinator. Returns the board's [`Handover`], as the next
     /// request does.
     Claim,
@@ -103,6 +104,9 @@ pub enum AgentRequest {
     Invite,
     /// Returns whether the board can now become a k3s server.
     Accept(Invitation, Terms),
+    /// A request of a cluster command, which does not know this type.
+    #[serde(untagged)]
+    Cluster(ClusterRequest),
 }
 
 /// A board before the command.

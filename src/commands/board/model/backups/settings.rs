@@ -12,11 +12,11 @@ use bramble_core::pending_file::parent;
 
 use super::plan::{log_interval, mount_holder, writable_path};
 use crate::board::machine::access::{check_value, unit_text};
-use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{
     BACKUP_DROP_IN, BACKUP_VARIABLES, DEFAULT_BACKUP_DIR, TRIAL_DROP_IN, TRIAL_VARIABLES,
 };
+use crate::board::machine::{environment, folder};
 use crate::board::model::service::encryption::{KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
 use crate::board::model::service::{Restart, Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
@@ -31,6 +31,8 @@ const KEPT: SettingsFiles = SettingsFiles { drop_in: BACKUP_DROP_IN, variables: 
 const TRIAL: SettingsFiles = SettingsFiles { drop_in: TRIAL_DROP_IN, variables: TRIAL_VARIABLES };
 
 const NOTICE: &str = "# Written by `bramble backup`, which overwrites changes.";
+/// The drop-in gives this variable a value exactly if the destination is not the default directory.
+const LOG_INTERVAL: &str = "ETCD_BACKUP_LOG_INTERVAL";
 /// Variables that are always assigned, so that no value of an earlier destination stays in force.
 const CLEARED: [&str; 9] = [
     "ETCD_BACKUP_DEFAULT_DIR",
@@ -83,7 +85,7 @@ impl BackupSettings {
             None => String::new(),
         };
         // Unlike the variables, this yields to /etc/default/bramble.
-        let mut directives = format!("Environment=ETCD_BACKUP_LOG_INTERVAL={interval}\n");
+        let mut directives = format!("Environment={LOG_INTERVAL}={interval}\n");
         if let Some(Destination::Directory(dir)) = destination
             && let Some(path) = writable_path(dir, mounts).map_err(failure)?
         {
@@ -170,6 +172,14 @@ pub fn has_chosen_destination(service: &Service) -> bool {
     let is_kept =
         || folder::read(KEPT.variables).is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="));
     !service.has_default_backups() && (!is_on_trial() || is_kept())
+}
+
+/// Whether the kept settings have a destination other than the default directory. Every user can
+/// tell, although only root can read its name.
+pub fn has_kept_destination() -> bool {
+    let variables = environment::in_unit(&folder::read(KEPT.drop_in).unwrap_or_default());
+    // The drop-ins of early releases have `0s` in place of no value.
+    variables.iter().any(|(name, value)| name == LOG_INTERVAL && !matches!(&**value, "" | "0s"))
 }
 
 /// Ends a trial, and restarts the service with the kept settings.

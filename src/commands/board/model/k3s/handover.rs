@@ -147,7 +147,7 @@ impl Handover {
     }
 
     /// Parses the text of a record.
-    pub fn parse(text: &str) -> Result<Handover> {
+    fn parse(text: &str) -> Result<Handover> {
         parse_record(text, HANDOVER_JOURNAL)
     }
 

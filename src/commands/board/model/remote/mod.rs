@@ -4,9 +4,9 @@
 //! membership.rs  finds the running cluster, and changes its members
 //! probe.rs       asks members that may have no quorum
 //! waiting.rs     asks members that wait at startup
-//! version.rs     refuses boards whose release is too old
+//! version.rs     refuses boards with another release
 //! link.rs        the connection to the agent on another board
-//! ssh.rs         runs commands on other boards
+//! ssh.rs         logs in to other boards
 //! ```
 
 pub mod link;

@@ -1,4 +1,4 @@
-//! Refuses boards whose release is too old to share a cluster with this one.
+//! Refuses boards whose release cannot share a cluster with this one, or take its requests.
 
 use serde_json::Value;
 
@@ -6,18 +6,43 @@ use super::probe;
 use crate::client::Client;
 use crate::terminal::{CommandError, Result, failure};
 
+/// The release of this program.
+pub const OWN_RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The major and minor version of the oldest release from which a cluster upgrades one member at a
 /// time.
 const OLDEST: (u32, u32) = (0, 10);
 
-/// Whether `version`, such as `0.8.0`, precedes [`OLDEST`]. Any other text does not.
-pub fn is_too_old(version: &str) -> bool {
-    let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
-    numbers.next().zip(numbers.next()).is_some_and(|found| found < OLDEST)
+/// The leading numbers of a `version`, such as `0.8.0`.
+fn numbers(version: &str) -> Vec<u32> {
+    version.split(['.', '-']).map_while(|number| number.parse().ok()).collect()
+}
+
+/// Whether `version` precedes [`OLDEST`]. Text that is no version does not.
+fn is_too_old(version: &str) -> bool {
+    matches!(numbers(version)[..], [major, minor, ..] if (major, minor) < OLDEST)
+}
+
+/// The release in `line`, if that is the first line of `bramble --version`.
+pub(super) fn in_version_line(line: &str) -> Option<&str> {
+    line.strip_prefix("bramble ").filter(|rest| numbers(rest).len() >= 3)
+}
+
+/// The error for the board `name`, whose `release` is not this program's.
+pub fn mismatch(name: &str, release: &str) -> CommandError {
+    if is_too_old(release) {
+        return refusal(name);
+    }
+    let remedy = if numbers(release) > numbers(OWN_RELEASE) {
+        format!("Upgrade this machine to {release}, and run this again")
+    } else {
+        format!("Upgrade the boards to {OWN_RELEASE}, one at a time, and run this again")
+    };
+    failure(format!("{name} has Bramble {release}, and this machine has {OWN_RELEASE}"))
+        .remedy(remedy)
 }
 
 /// The error for the board `name`, whose release is too old.
-pub fn refusal(name: &str) -> CommandError {
+fn refusal(name: &str) -> CommandError {
     let (major, minor) = OLDEST;
     failure(format!("{name} runs a release of Bramble before {major}.{minor}.0"))
         .remedy("Stop all members, upgrade them together, and run this again")

@@ -14,15 +14,17 @@ use crate::board::RETRY_DELAY;
 use crate::terminal::{Result, failure};
 
 /// The directories in which k3s's installer and distributions' packages put the unit.
-pub const UNIT_DIRS: [&str; 3] =
+const UNIT_DIRS: [&str; 3] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
+
+/// Whether the service `name` has a unit file. Every user can tell, also without D-Bus.
+pub fn has_unit(name: &str) -> bool {
+    UNIT_DIRS.iter().any(|dir| Path::new(dir).join(format!("{name}.service")).exists())
+}
 
 /// The unit, if k3s is installed as a server.
 pub fn query() -> Option<Unit> {
-    UNIT_DIRS
-        .iter()
-        .any(|dir| Path::new(dir).join("k3s.service").exists())
-        .then(|| Unit::query_other("k3s"))?
+    if has_unit("k3s") { Unit::query_other("k3s") } else { None }
 }
 
 /// The name and the text of each other unit file whose name starts with `k3s`.

@@ -33,7 +33,7 @@ use tuning::{CLIENT_LISTENER, Tuning};
 use unit::systemctl;
 
 pub use restart::Restart;
-pub use unit::{Unit, UnitState, enable_timer, reload_units, start_job};
+pub use unit::{Unit, UnitState, enable_timer, reload_units, start_job, turn_off};
 
 /// `bramble.service`. Only a command that holds the board's lock may change it.
 pub struct Service {

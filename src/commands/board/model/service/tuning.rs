@@ -21,7 +21,7 @@ use crate::board::model::pki::certificates;
 use crate::terminal::Result;
 
 /// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
-pub const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
+const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
 /// The variable that overrides the listener with TLS.
 pub const CLIENT_LISTENER: &str = "ETCD_LISTEN_CLIENT_URLS";
 /// The peer listener of a closed store, which no other member can reach.
@@ -32,8 +32,6 @@ pub const REQUEST_LIMIT: (&str, &str) = ("ETCD_MAX_REQUEST_BYTES", "2101248");
 /// Serves the status page, which a browser cannot get from the client port without a certificate.
 pub const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1:2381");
 
-/// The line of [`TUNING_DROP_IN`] that shows low wear.
-pub const LOW_WEAR_DIRECTIVE: &str = "Wants=bramble-lazytime.service";
 /// The consequence of a second member for a board with low wear.
 pub const LOW_WEAR_ENDS: &str =
     "low wear ends, because a cluster syncs every write and k3s holds leader elections in it";

@@ -175,6 +175,11 @@ impl Unit {
     }
 }
 
+/// Stops `bramble.service`, and keeps it from starting at boot, even if its settings are invalid.
+pub fn turn_off() -> Result<()> {
+    systemctl("disable --now bramble").map(drop)
+}
+
 /// Turns a timer on, now and at every boot.
 pub fn enable_timer(name: &str) -> Result<()> {
     systemctl(&format!("enable --now {name}.timer")).map(drop)

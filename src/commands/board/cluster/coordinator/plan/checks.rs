@@ -1,9 +1,10 @@
 //! Questions about the quorum and about the machines at the boards' addresses. Without a survey,
 //! every check passes.
 
-use super::Planner;
+use super::{Command, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::model::pki::roster::Board;
+use crate::board::model::remote::version;
 use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {
@@ -73,6 +74,16 @@ impl<'a> Planner<'a> {
                 .any(|card| self.rollout.directory.owns(card) && card.has_leader())
     }
 
+    /// Like [`Planner::has_quorum`], if every voter with another release runs too.
+    pub(super) fn may_have_quorum(&self) -> bool {
+        let may_run = |name: &&&str| {
+            let machine = self.roster().get(name).and_then(|board| self.machine(board));
+            self.is_running(name) || matches!(machine, Some(Machine::OtherRelease(_)))
+        };
+        let voters = self.voters();
+        self.has_quorum() || 2 * voters.iter().filter(may_run).count() > voters.len()
+    }
+
     /// Whether a card's member runs, and is not cut off from a leader that others know.
     pub(super) fn is_connected(&self, card: &Card) -> bool {
         card.is_running
@@ -90,6 +101,28 @@ impl<'a> Planner<'a> {
         } else {
             format!("down: {}", down.join(", "))
         }
+    }
+
+    /// Fails if a machine has another release. Its state is then unknown, and the plan would take it
+    /// for dead. A card that is removed or revoked, or is being revoked, must not be able to block a
+    /// command, and does not count.
+    pub(super) fn check_releases(&self, command: &Command) -> Result<()> {
+        let directory = &self.rollout.directory;
+        let is_given_up = |name: &String| {
+            matches!(command, Command::Revoke { name: revoked, keeps_card: false } if revoked == name)
+                || directory.vacant.contains(name)
+                || self.roster().get(name).is_none() && directory.knows_board(name)
+        };
+        for (address, machine) in self.survey {
+            let Machine::OtherRelease(release) = machine else { continue };
+            let mut known = command.boards(directory).into_iter().chain(&directory.folders);
+            let board = known.find(|board| board.addresses[0] == *address);
+            let name = board.map_or(address, |board| &board.name);
+            if !is_given_up(name) {
+                return Err(version::mismatch(name, release));
+            }
+        }
+        Ok(())
     }
 
     /// Fails unless the members can be changed.
@@ -136,6 +169,7 @@ impl<'a> Planner<'a> {
             Some(Machine::Unreachable(why)) => {
                 Err(failure(format!("cannot inspect {name}: {why}")).remedy("Correct that, and run this again"))
             }
+            Some(Machine::OtherRelease(release)) => Err(version::mismatch(name, release)),
             Some(Machine::Installed(card)) if !self.rollout.directory.owns(card) && card.is_running => Err(failure(format!(
                 "{address} runs a member of a cluster with another CA"
             ))

@@ -38,7 +38,7 @@ impl Planner<'_> {
                 u8::from(!card.has_leader())
             }
             None | Some(Machine::Standalone { .. } | Machine::Installed(_)) => 2,
-            Some(Machine::Unreachable(_)) => 3,
+            Some(Machine::Unreachable(_) | Machine::OtherRelease(_)) => 3,
         });
         for board in &boards {
             let install = self.install(board);

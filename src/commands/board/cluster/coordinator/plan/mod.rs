@@ -16,7 +16,8 @@ mod revoke;
 mod roster;
 mod setup;
 
-use super::facts::{Card, Directory, MemberView, Survey};
+use super::facts::{Card, Directory, Survey};
+use crate::board::cluster::agent::inspection::MemberView;
 use crate::board::model::pki::roster::{Board, Roster};
 use crate::terminal::{CommandError, Result, misuse};
 
@@ -110,6 +111,7 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
         ..Rollout::default()
     };
     let mut planner = Planner { survey, cards: Vec::new(), members: &[], rollout };
+    planner.check_releases(command)?;
     if let Command::NewCa(addresses) = command {
         planner.retire_ca(addresses)?;
     }
@@ -119,7 +121,7 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
         command,
         Command::NewCa(_) | Command::Sync(_) | Command::Move(_)
     ))?;
-    let had_quorum = planner.has_quorum();
+    let had_quorum = planner.may_have_quorum();
     match command {
         Command::Init(boards) => planner.init(boards)?,
         Command::NewCa(_) => planner.new_ca()?,

@@ -215,7 +215,9 @@ impl Planner<'_> {
         if self.roster().boards.iter().any(|other| other.addresses.contains(&board.addresses[0])) {
             return;
         }
-        if self.survey.is_empty() || self.has_accepted_card(&board) {
+        let is_uninspected = self.survey.is_empty()
+            || matches!(self.machine(&board), Some(Machine::OtherRelease(_)));
+        if is_uninspected || self.has_accepted_card(&board) {
             self.rollout.servers.push(board.clone());
         }
         self.rollout.disabled.push(board);

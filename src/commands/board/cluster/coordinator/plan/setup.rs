@@ -142,7 +142,7 @@ impl Planner<'_> {
         let keys = |board: &Board| match self.machine(board)? {
             Machine::Standalone { keys } => Some(*keys),
             Machine::Installed(card) => (!self.rollout.directory.owns(card)).then_some(None),
-            Machine::Unreachable(_) => None,
+            Machine::Unreachable(_) | Machine::OtherRelease(_) => None,
         };
         let Some(counts) = self
             .rollout
