@@ -1,51 +1,13 @@
-//! The arguments of `backup`.
+//! Dispatches `backup`.
 
-use argh::{ArgsInfo, FromArgs};
 use bramble_core::config::lossless;
 
 use super::Exit;
-use crate::board::backup::{self, BackupArgs};
+use crate::board::backup::{self, Backup, BackupArgs};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::session::invocation;
 use crate::terminal::Consent;
-
-/// Take a backup now, or send this board's backups to a disk or a bucket. Run it as root.
-#[derive(ArgsInfo, FromArgs)]
-#[argh(
-    example = "sudo {command_name}\nsudo {command_name} /mnt/backup\n\
-               sudo {command_name} 's3://bucket/home?region=eu-west-1&credentials-file=/root/s3' --recipient age1...",
-    note = "A change restarts the service, and is kept only if a backup with it succeeds."
-)]
-pub struct Backup {
-    /// the new destination of scheduled backups
-    #[argh(positional, arg_name = "[dir|url]")]
-    destination: Vec<String>,
-    /// encrypt backups to this age public key (default: the present keys; for a bucket or a share, else a new one)
-    #[argh(option, arg_name = "key")]
-    recipient: Vec<String>,
-    /// stop encrypting backups, or send Kubernetes's keys to a bucket or a share unencrypted
-    #[argh(switch)]
-    no_encryption: bool,
-    /// turn scheduled backups off; existing ones are kept
-    #[argh(switch)]
-    off: bool,
-    /// show the plan, but change nothing
-    #[argh(switch)]
-    dry_run: bool,
-    /// do not ask for confirmation
-    #[argh(switch, short = 'y')]
-    yes: bool,
-    /// for bramble-files.service: give the server Kubernetes's current files
-    #[argh(switch, hidden_help)]
-    refresh_files: bool,
-    /// for bramble-volumes.service: have restic back the local volumes up
-    #[argh(switch, hidden_help)]
-    volumes: bool,
-    /// for the package's removal: save the stopped service's store in this directory
-    #[argh(option, arg_name = "dir", hidden_help)]
-    save_stopped: Option<String>,
-}
 
 impl Run for Backup {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {

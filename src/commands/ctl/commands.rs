@@ -7,20 +7,20 @@ use bramble_core::backup::DIRECTORY_TIMEOUT;
 use bramble_core::config::value::Form;
 use bramble_core::config::{ETCD_VERSION, lossless};
 
-use super::backup::Backup;
 use super::close::Close;
 use super::cluster::{Cluster, use_installed_certificates};
 use super::command::{Action, Command, command, group, native, usage};
-use super::disk::Disk;
 use super::k3s::K3s;
 use super::migrate::Migrate;
-use super::restore::Restore;
 use super::status::Status;
 use super::verify::Verify;
 use super::{
     Exit, auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline,
     overview, role, snapshot, txn, user, watch,
 };
+use crate::board::backup::Backup;
+use crate::board::disk::Disk;
+use crate::board::restore::Restore;
 use crate::frontend::flags::{CommandLine, Flag, flag};
 use crate::frontend::help::{find_command, global_flags, unknown_command};
 use crate::frontend::native::Native;

@@ -1,4 +1,4 @@
-//! The arguments of `k3s`.
+//! Dispatches `k3s`, and prints `k3s status`.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use bramble_core::{escape, json};
 use super::Exit;
 use super::cluster::arguments::{options, parse_boards};
 use crate::board::cluster::coordinator::workspace::Options;
+use crate::board::k3s::arguments::{Leave, Step, Switch};
 use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
 use crate::board::model::remote::ssh::Ssh;
@@ -18,9 +19,6 @@ use crate::frontend::native::Run;
 use crate::frontend::output::Format;
 use crate::frontend::session::invocation;
 use crate::terminal::{Consent, LABEL_WIDTH, wrap_for};
-
-/// How long k3s may take to start, in seconds. A Pi with an SD card can need minutes.
-const DEFAULT_WAIT_SECS: u32 = 300;
 
 /// Move k3s servers to Bramble or back, or check this board's. Run it as root, or with --ssh.
 #[derive(ArgsInfo, FromArgs)]
@@ -39,87 +37,6 @@ enum Subcommand {
     Step(Step),
 }
 
-/// Move k3s from SQLite or its embedded etcd to Bramble, or prepare for its installation.
-#[derive(ArgsInfo, FromArgs)]
-#[argh(
-    subcommand,
-    name = "switch",
-    example = "sudo {command_name}\nsudo {command_name} --yes\n{command_name} pi1 pi2 pi3 --ssh",
-    note = "A setting stays until you name the opposite flag.",
-    note = "If k3s does not come up on Bramble, it gets its own datastore back, with every write."
-)]
-#[allow(clippy::struct_excessive_bools)] // flags
-struct Switch {
-    /// NAME or NAME=ADDRESS of each server, with --ssh
-    #[argh(positional, arg_name = "[board...]")]
-    boards: Vec<String>,
-    /// change several servers through ssh, from any machine and without sudo
-    #[argh(switch)]
-    ssh: bool,
-    /// the user on the boards (default: as ssh is configured)
-    #[argh(option, arg_name = "user")]
-    ssh_user: Option<String>,
-    /// directory of the cluster's CA (default: bramble-cluster)
-    #[argh(option, arg_name = "dir")]
-    out: Option<String>,
-    /// let only root use the store, by mutual TLS (default)
-    #[argh(switch)]
-    tls: bool,
-    /// let every local user use the store
-    #[argh(switch)]
-    no_tls: bool,
-    /// sync Events and Kubernetes's heartbeats only every 30 s, and remount ext4 with lazytime or
-    /// commit=30
-    #[argh(switch)]
-    low_wear: bool,
-    /// sync every write (default)
-    #[argh(switch)]
-    no_low_wear: bool,
-    /// if the store holds an earlier cluster, give that to k3s
-    #[argh(switch, long = "continue")]
-    continues: bool,
-    /// if the store holds an earlier cluster, move that aside
-    #[argh(switch)]
-    fresh: bool,
-    /// how long k3s may take to become ready and to write (default: 300)
-    #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
-    wait: u32,
-    /// show the plan, but change nothing
-    #[argh(switch)]
-    dry_run: bool,
-    /// do not ask for confirmation
-    #[argh(switch, short = 'y')]
-    yes: bool,
-}
-
-/// Return one k3s server to SQLite, or several to etcd, with the current data, and turn Bramble
-/// off.
-#[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "leave", example = "sudo {command_name}\n{command_name} --ssh")]
-struct Leave {
-    /// NAME or NAME=ADDRESS of each server, with --ssh (default: those in --out)
-    #[argh(positional, arg_name = "[board...]")]
-    boards: Vec<String>,
-    /// change several servers through ssh, from any machine and without sudo
-    #[argh(switch)]
-    ssh: bool,
-    /// the user on the boards (default: as ssh is configured)
-    #[argh(option, arg_name = "user")]
-    ssh_user: Option<String>,
-    /// directory of the cluster's CA (default: bramble-cluster)
-    #[argh(option, arg_name = "dir")]
-    out: Option<String>,
-    /// how long k3s may take to become ready and to write (default: 300)
-    #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
-    wait: u32,
-    /// show the plan, but change nothing
-    #[argh(switch)]
-    dry_run: bool,
-    /// do not ask for confirmation
-    #[argh(switch, short = 'y')]
-    yes: bool,
-}
-
 /// Show whether this board's k3s uses Bramble, and what to do next.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
@@ -129,27 +46,6 @@ struct Leave {
     note = "The exit code is 1 if there is a warning."
 )]
 struct Status {}
-
-/// Take one step of a switch of several servers on this board, for owners without ssh.
-#[derive(ArgsInfo, FromArgs)]
-#[argh(
-    subcommand,
-    name = "step",
-    example = "sudo {command_name} prepare bramble-cluster/pi1",
-    note = "A board cannot check the others: follow \"Without ssh\" in the manual's k3s-servers.md."
-)]
-struct Step {
-    /// prepare, hold, convert, retire, install, start, finish; pause, drain, restore, release,
-    /// join, clean; revert or resume
-    #[argh(positional)]
-    name: String,
-    /// for prepare, this board's folder; for join, a server's ADDRESS:PORT
-    #[argh(positional)]
-    argument: Option<String>,
-    /// how long k3s may take to become ready and to write (default: 300)
-    #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
-    wait: u32,
-}
 
 /// The arguments that make a command one for several servers.
 struct Servers {

@@ -8,6 +8,7 @@
 //! last.rs       the backup that a purge leaves
 //! ```
 
+mod arguments;
 mod last;
 mod refresh;
 mod remaining;
@@ -28,6 +29,7 @@ use super::model::service::encryption::{CHOICES, Encryption, KeyPolicy};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
+pub use arguments::Backup;
 pub use last::save_stopped;
 pub use refresh::follow_change;
 pub use volumes::back_up_volumes;

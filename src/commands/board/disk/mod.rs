@@ -7,6 +7,7 @@
 //! steps.rs   the steps that change the board
 //! ```
 
+mod arguments;
 mod place;
 mod plan;
 mod steps;
@@ -33,6 +34,7 @@ use super::report::print_step_after_replacement;
 use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 
+pub use arguments::Disk;
 pub use place::StoreDir;
 pub use plan::Keep;
 pub use steps::relocate_without_store;

@@ -6,6 +6,7 @@
 //! pause.rs  stops a sole server for `undo`
 //! ```
 
+pub mod arguments;
 pub mod pause;
 pub mod several;
 pub mod single;

@@ -1,9 +1,54 @@
 //! The arguments of `restore`, and the command lines that repeat them.
 
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::backup::{At, Selection};
 use bramble_core::escape::shell_argument;
 
 use crate::board::operation::{Invocation, location_word};
+
+/// Restore this board's service from the newest good backup or salvage. Run it as root.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    example = "sudo {command_name}\nsudo {command_name} --at 10m\nsudo {command_name} /mnt/backup --dry-run\n\
+               sudo {command_name} s3://bucket/home --identity key.txt\nsudo {command_name} --volumes\nsudo {command_name} --volumes shop/data photos/cat.jpg --at 48h",
+    note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
+)]
+pub struct Restore {
+    /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the
+    /// service's backups); with --volumes, one NAMESPACE/CLAIM, and any one path within it
+    #[argh(positional, arg_name = "[file|dir|url]")]
+    pub source: Vec<String>,
+    /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m); with
+    /// --volumes, a number is that of a copy
+    #[argh(option, arg_name = "revision|time|age")]
+    pub at: Option<String>,
+    /// file with an age secret key, for encrypted backups
+    #[argh(option, arg_name = "file")]
+    pub identity: Vec<String>,
+    /// use the backups or the volumes of this member, if the destination has those of several
+    #[argh(option, arg_name = "name")]
+    pub member: Option<String>,
+    /// use this history of the member, as `snapshot list` numbers them, even if the present store
+    /// is newer
+    #[argh(option, arg_name = "number")]
+    pub history: Option<u64>,
+    /// on a new card, do not send further backups to the disk or bucket
+    #[argh(switch)]
+    pub no_resume: bool,
+    /// do not put back the Kubernetes files that the backup carries
+    #[argh(switch)]
+    pub no_files: bool,
+    /// restore no store, but fill the missing or empty local volumes from restic's repository;
+    /// a named one that has files gets its copy beside it
+    #[argh(switch)]
+    pub volumes: bool,
+    /// check the backup and show the plan, but change nothing
+    #[argh(switch)]
+    pub dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    pub yes: bool,
+}
 
 /// The arguments of the command.
 #[derive(Clone)]

@@ -61,7 +61,7 @@ use revision::Traces;
 use source::{Checked, Reader};
 
 pub use super::new_card::VolumeQuery;
-pub use arguments::RestoreArgs;
+pub use arguments::{Restore, RestoreArgs};
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {

@@ -9,6 +9,7 @@ use super::Exit;
 use super::status::Status;
 use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
+use crate::board::cluster::member::arguments::{Install, Recover, Rejoin};
 use crate::board::cluster::member::install::{self, InstallArgs};
 use crate::board::cluster::member::{recover, rejoin};
 use crate::board::model::pki::roster::Board;
@@ -61,61 +62,6 @@ struct ClusterStatus {
     /// print only the problems, and fail if there are any
     #[argh(switch)]
     check: bool,
-}
-
-/// Install a board's folder, and start or join the cluster. Run it as root on that board.
-#[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "install", example = "sudo {command_name} pi1")]
-struct Install {
-    /// the copy of this board's folder
-    #[argh(positional)]
-    folder: String,
-    /// found the cluster without asking, if no board runs one
-    #[argh(switch)]
-    new_cluster: bool,
-    /// succeed without a quorum, as while several boards move
-    #[argh(switch)]
-    no_wait: bool,
-    /// remove the member of this removed or revoked board (repeatable)
-    #[argh(option, arg_name = "name")]
-    remove: Vec<String>,
-    /// move a store with other data aside without asking
-    #[argh(switch)]
-    yes: bool,
-    /// show what would happen, and change nothing
-    #[argh(switch)]
-    dry_run: bool,
-}
-
-/// Continue with this board alone after the quorum is lost for good. Run it as root on one board.
-#[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "recover", example = "sudo {command_name}")]
-struct Recover {
-    /// this board's name, as a check
-    #[argh(positional)]
-    board: Option<String>,
-    /// do not ask for confirmation
-    #[argh(switch)]
-    yes: bool,
-    /// show what would happen, and change nothing
-    #[argh(switch)]
-    dry_run: bool,
-}
-
-/// Move this board's store aside, and join the recovered or restored cluster. Run it as root on
-/// each other board.
-#[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "rejoin", example = "sudo {command_name} pi1")]
-struct Rejoin {
-    /// the board whose data to continue with (default: any that has a quorum)
-    #[argh(positional)]
-    board: Option<String>,
-    /// do not ask for confirmation
-    #[argh(switch)]
-    yes: bool,
-    /// show what would happen, and change nothing
-    #[argh(switch)]
-    dry_run: bool,
 }
 
 impl Run for Cluster {

@@ -16,6 +16,7 @@
 //! report.rs        the reports of `install` and `rejoin`
 //! ```
 
+pub mod arguments;
 pub mod configuration;
 mod endpoints;
 mod founding;
