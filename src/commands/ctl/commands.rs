@@ -18,9 +18,9 @@ use super::{
     Exit, auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline,
     overview, role, snapshot, txn, user, watch,
 };
-use crate::board::backup::Backup;
-use crate::board::disk::Disk;
-use crate::board::restore::Restore;
+use crate::board::backup::BackupArgs;
+use crate::board::disk::DiskArgs;
+use crate::board::restore::RestoreArgs;
 use crate::frontend::flags::{CommandLine, Flag, flag};
 use crate::frontend::help::{find_command, global_flags, unknown_command};
 use crate::frontend::native::Native;
@@ -90,13 +90,13 @@ const CLOSE: Command = native(
 const DISK: Command = native(
     "disk",
     "Move this board's store to another disk, or adopt the store there",
-    Native::of::<Disk>(),
+    Native::of::<DiskArgs>(),
 );
 const UNDO: Command = native("undo", "Bring deleted Kubernetes objects back", Native::of::<Undo>());
 const RESTORE: Command = native(
     "restore",
     "Restore this board's service from the newest good backup or salvage",
-    Native::of::<Restore>(),
+    Native::of::<RestoreArgs>(),
 );
 const CLUSTER: Command = native(
     "cluster",
@@ -456,7 +456,7 @@ pub static ROOT: Command = group(
         native(
             "backup",
             "Take a backup now, or send the backups to a disk or a bucket",
-            Native::of::<Backup>(),
+            Native::of::<BackupArgs>(),
         ),
         RESTORE,
         DISK,

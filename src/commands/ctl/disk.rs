@@ -1,20 +1,20 @@
 //! Dispatches `disk`.
 
 use super::Exit;
-use crate::board::disk::{Disk, DiskArgs, show_location};
+use crate::board::disk::{DiskArgs, show_location};
 use crate::board::model::service::remount;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 
-impl Run for Disk {
+impl Run for DiskArgs {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         let invocation =
             invocation("disk", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
         let has_no_flags = self.keep.is_none() && !self.yes && !self.dry_run;
         match (&self.dir[..], self.remount) {
-            ([dir], None) => Ok(DiskArgs { dir: dir.clone(), keep: self.keep, invocation }.run()?),
+            ([_], None) => Ok(DiskArgs::run(&self, &invocation)?),
             ([], None) if has_no_flags => Ok(show_location()?),
             ([], Some(option)) if has_no_flags => Ok(remount::apply(option)?),
             (_, Some(_)) => Err(Exit::bad_args("--remount takes no other arguments")),

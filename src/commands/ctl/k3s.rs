@@ -8,11 +8,12 @@ use bramble_core::{escape, json};
 use super::Exit;
 use super::cluster::arguments::{options, parse_boards};
 use crate::board::cluster::coordinator::workspace::Options;
-use crate::board::k3s::arguments::{Leave, Step, Switch};
+use crate::board::k3s::arguments::{LeaveArgs, StepArgs, SwitchArgs};
 use crate::board::k3s::several::{agent, coordinator};
-use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
+use crate::board::k3s::single;
+use crate::board::model::k3s::journal::Direction;
+use crate::board::model::pki::roster::Board;
 use crate::board::model::remote::ssh::Ssh;
-use crate::board::operation::Invocation;
 use crate::board::report::{self, Assessment};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
@@ -31,10 +32,10 @@ pub struct K3s {
 #[derive(ArgsInfo, FromArgs)]
 #[argh(subcommand)]
 enum Subcommand {
-    Switch(Switch),
-    Leave(Leave),
+    Switch(SwitchArgs),
+    Leave(LeaveArgs),
     Status(Status),
-    Step(Step),
+    Step(StepArgs),
 }
 
 /// Show whether this board's k3s uses Bramble, and what to do next.
@@ -47,104 +48,88 @@ enum Subcommand {
 )]
 struct Status {}
 
-/// The arguments that make a command one for several servers.
-struct Servers {
-    boards: Vec<String>,
-    ssh: bool,
-    ssh_user: Option<String>,
-    out: Option<String>,
-}
-
-impl Servers {
-    fn run(self, request: &SwitchArgs) -> Result<(), Exit> {
-        if !self.ssh && self.boards.is_empty() && self.ssh_user.is_none() && self.out.is_none() {
-            return Ok(request.run()?);
-        }
-        if !self.ssh {
-            return Err(Exit::bad_args(
-                "several servers need --ssh. For a route without it, see `bramble k3s step --help`",
-            ));
-        }
-        if request.choice.is_some()
-            || request.wishes.tls == Some(false)
-            || request.wishes.low_wear == Some(true)
-        {
-            return Err(Exit::bad_args(
-                "--no-tls, --low-wear, --continue and --fresh are for a single server",
-            ));
-        }
-        let ssh = Ssh::new(true, self.ssh_user.as_deref())?;
-        let options =
-            Options { ssh, ..options(self.out.as_deref(), None, request.invocation.consent)? };
-        let boards = if self.boards.is_empty() { Vec::new() } else { parse_boards(&self.boards)? };
-        Ok(coordinator::run(request.command, boards, &options, request.timeout)?)
-    }
-}
-
 impl Run for K3s {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        let invocation = |dry_run, yes| invocation("k3s", line, Consent { dry_run, yes });
         match self.command {
+            Subcommand::Switch(args) => switch(&args, line),
+            Subcommand::Leave(args) => leave(&args, line),
             Subcommand::Status(_) => print_status(Format::requested(line)?),
-            Subcommand::Step(Step { name, argument, wait }) => Ok(agent::run(
-                &name,
-                argument.as_deref(),
-                Duration::from_secs(wait.into()),
-                &invocation(false, true)?,
+            Subcommand::Step(args) => Ok(agent::run(
+                &args.name,
+                args.argument.as_deref(),
+                Duration::from_secs(args.wait.into()),
+                &invocation("k3s", line, Consent { dry_run: false, yes: true })?,
             )?),
-            Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
-                Servers { boards, ssh, ssh_user, out }.run(&request(
-                    Direction::Leave,
-                    wait,
-                    invocation(dry_run, yes)?,
-                )?)
-            }
-            Subcommand::Switch(args) => {
-                let continues = either(args.continues, args.fresh, "--continue and --fresh")?;
-                let request = SwitchArgs {
-                    choice: continues
-                        .map(|continues| if continues { Choice::Continue } else { Choice::Fresh }),
-                    wishes: Wishes {
-                        tls: either(args.tls, args.no_tls, "--tls and --no-tls")?,
-                        low_wear: either(
-                            args.low_wear,
-                            args.no_low_wear,
-                            "--low-wear and --no-low-wear",
-                        )?,
-                    },
-                    ..request(Direction::Switch, args.wait, invocation(args.dry_run, args.yes)?)?
-                };
-                Servers {
-                    boards: args.boards,
-                    ssh: args.ssh,
-                    ssh_user: args.ssh_user,
-                    out: args.out,
-                }
-                .run(&request)
-            }
         }
     }
 }
 
-fn request(command: Direction, wait: u32, invocation: Invocation) -> Result<SwitchArgs, Exit> {
-    if wait == 0 {
-        return Err(Exit::bad_args("--wait must be at least one second"));
+fn switch(args: &SwitchArgs, line: &CommandLine) -> Result<(), Exit> {
+    for (has_both, names) in [
+        (args.continues && args.fresh, "--continue and --fresh"),
+        (args.tls && args.no_tls, "--tls and --no-tls"),
+        (args.low_wear && args.no_low_wear, "--low-wear and --no-low-wear"),
+    ] {
+        if has_both {
+            return Err(Exit::bad_args(format!("{names} exclude each other")));
+        }
     }
-    Ok(SwitchArgs {
-        command,
-        invocation,
-        timeout: Duration::from_secs(wait.into()),
-        choice: None,
-        wishes: Wishes::default(),
-    })
+    let invocation = invocation("k3s", line, Consent { dry_run: args.dry_run, yes: args.yes })?;
+    let timeout = timeout(args.wait)?;
+    if !args.ssh {
+        require_single(&args.boards, args.ssh_user.as_deref(), args.out.as_deref())?;
+        return Ok(single::switch(args, &invocation)?);
+    }
+    if args.no_tls || args.low_wear || args.continues || args.fresh {
+        return Err(Exit::bad_args(
+            "--no-tls, --low-wear, --continue and --fresh are for a single server",
+        ));
+    }
+    let options = ssh_options(args.ssh_user.as_deref(), args.out.as_deref(), invocation.consent)?;
+    Ok(coordinator::run(Direction::Switch, boards(&args.boards)?, &options, timeout)?)
 }
 
-/// Whether the first of two opposite flags is given. `None` if neither is.
-fn either(first: bool, second: bool, names: &str) -> Result<Option<bool>, Exit> {
-    if first && second {
-        return Err(Exit::bad_args(format!("{names} exclude each other")));
+fn leave(args: &LeaveArgs, line: &CommandLine) -> Result<(), Exit> {
+    let invocation = invocation("k3s", line, Consent { dry_run: args.dry_run, yes: args.yes })?;
+    let timeout = timeout(args.wait)?;
+    if !args.ssh {
+        require_single(&args.boards, args.ssh_user.as_deref(), args.out.as_deref())?;
+        return Ok(single::leave(args, &invocation)?);
     }
-    Ok((first || second).then_some(first))
+    let options = ssh_options(args.ssh_user.as_deref(), args.out.as_deref(), invocation.consent)?;
+    Ok(coordinator::run(Direction::Leave, boards(&args.boards)?, &options, timeout)?)
+}
+
+/// Validates `--wait`.
+fn timeout(seconds: u32) -> Result<Duration, Exit> {
+    if seconds == 0 {
+        return Err(Exit::bad_args("--wait must be at least one second"));
+    }
+    Ok(Duration::from_secs(seconds.into()))
+}
+
+/// Refuses the arguments that are only for several servers.
+fn require_single(
+    boards: &[String],
+    ssh_user: Option<&str>,
+    out: Option<&str>,
+) -> Result<(), Exit> {
+    if !boards.is_empty() || ssh_user.is_some() || out.is_some() {
+        return Err(Exit::bad_args(
+            "several servers need --ssh. For a route without it, see `bramble k3s step --help`",
+        ));
+    }
+    Ok(())
+}
+
+fn ssh_options(user: Option<&str>, out: Option<&str>, consent: Consent) -> Result<Options, Exit> {
+    let ssh = Ssh::new(true, user)?;
+    Ok(Options { ssh, ..options(out, None, consent)? })
+}
+
+/// Parses the named boards. The coordinator decides what it means if there are none.
+fn boards(texts: &[String]) -> Result<Vec<Board>, Exit> {
+    if texts.is_empty() { Ok(Vec::new()) } else { parse_boards(texts) }
 }
 
 fn print_status(format: Format) -> Result<(), Exit> {

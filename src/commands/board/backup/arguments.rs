@@ -9,7 +9,7 @@ use argh::{ArgsInfo, FromArgs};
                sudo {command_name} 's3://bucket/home?region=eu-west-1&credentials-file=/root/s3' --recipient age1...",
     note = "A change restarts the service, and is kept only if a backup with it succeeds."
 )]
-pub struct Backup {
+pub struct BackupArgs {
     /// the new destination of scheduled backups
     #[argh(positional, arg_name = "[dir|url]")]
     pub destination: Vec<String>,

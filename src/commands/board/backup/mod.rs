@@ -1,6 +1,7 @@
 //! `backup`: has the installed service take a backup, or changes where its backups go.
 //!
 //! ```text
+//! arguments.rs  the arguments, and the help
 //! refresh.rs    keeps the carried files and the status's reports current
 //! watcher.rs    notices changes to those files meanwhile
 //! remaining.rs  names the boards and files that a change of the encryption has not reached
@@ -29,57 +30,42 @@ use super::model::service::encryption::{CHOICES, Encryption, KeyPolicy};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
-pub use arguments::Backup;
+pub use arguments::BackupArgs;
 pub use last::save_stopped;
 pub use refresh::follow_change;
 pub use volumes::back_up_volumes;
 use volumes::setup::VolumeSetup;
 
-/// The arguments of the command.
-pub struct BackupArgs {
-    pub destination: Vec<String>,
-    pub recipient: Vec<String>,
-    pub no_encryption: bool,
-    pub off: bool,
-    pub invocation: Invocation,
-}
-
 impl BackupArgs {
     /// Runs the command.
-    pub fn run(&self) -> Result<()> {
+    pub fn run(&self, invocation: &Invocation) -> Result<()> {
         self.check_arguments().map_err(CommandError::unchanged)?;
         let is_change = self.off || self.has_new_settings();
-        operation::run(
-            Kind::Backup,
-            is_change.then(|| self.command()),
-            &self.invocation,
-            |operation| {
-                let service = running_service(operation)?;
-                if is_change {
-                    let destination = self.destination(&service)?;
-                    // The owner should know this before creating a key for that place.
-                    if destination.as_ref().is_some_and(Destination::is_unconfirmed) {
-                        println_escaped!("Warning: {UNCONFIRMED}.");
-                    }
-                    let policy = self.key_policy(&service, destination.as_ref(), operation)?;
-                    return self.change(&service, destination, policy, operation);
+        operation::run(Kind::Backup, is_change.then(|| self.command()), invocation, |operation| {
+            let service = running_service(operation)?;
+            if is_change {
+                let destination = self.destination(&service)?;
+                // The owner should know this before creating a key for that place.
+                if destination.as_ref().is_some_and(Destination::is_unconfirmed) {
+                    println_escaped!("Warning: {UNCONFIRMED}.");
                 }
-                if let Some(policy) = offer_encryption(&service, operation)? {
-                    let destination = installed_destination(&service);
-                    return self.change(&service, destination, policy, operation);
-                }
-                let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
-                let plan =
-                    if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
-                if operation.agree(&plan)?.is_some() {
-                    back_up_now(&service).map_err(|error| {
-                        change::advise(error, installed_destination(&service).as_ref())
-                    })
-                } else {
-                    Ok(())
-                }
-            },
-        )
+                let policy = self.key_policy(&service, destination.as_ref(), operation)?;
+                return self.change(&service, destination, policy, operation);
+            }
+            if let Some(policy) = offer_encryption(&service, operation)? {
+                let destination = installed_destination(&service);
+                return self.change(&service, destination, policy, operation);
+            }
+            let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
+            let plan = if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
+            if operation.agree(&plan)?.is_some() {
+                back_up_now(&service).map_err(|error| {
+                    change::advise(error, installed_destination(&service).as_ref())
+                })
+            } else {
+                Ok(())
+            }
+        })
     }
 
     /// The command line, for any working directory.

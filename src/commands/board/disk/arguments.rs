@@ -11,7 +11,7 @@ use super::plan::Keep;
     example = "sudo {command_name} /mnt/ssd\nsudo {command_name} /var/lib/bramble",
     note = "No store is overwritten or deleted. After an interruption, run the same command again."
 )]
-pub struct Disk {
+pub struct DiskArgs {
     /// where the disk is mounted, or /var/lib/bramble to return to the card; without it, show where
     /// the store is
     #[argh(positional, arg_name = "[dir]")]

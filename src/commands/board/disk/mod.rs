@@ -2,9 +2,10 @@
 //! and overwrites no store.
 //!
 //! ```text
-//! place.rs   the new data directory, and its settings
-//! plan.rs    which store the service uses
-//! steps.rs   the steps that change the board
+//! arguments.rs  the arguments, and the help
+//! place.rs      the new data directory, and its settings
+//! plan.rs       which store the service uses
+//! steps.rs      the steps that change the board
 //! ```
 
 mod arguments;
@@ -34,9 +35,8 @@ use super::report::print_step_after_replacement;
 use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 
-pub use arguments::Disk;
+pub use arguments::DiskArgs;
 pub use place::StoreDir;
-pub use plan::Keep;
 pub use steps::relocate_without_store;
 
 /// `disk` without a directory.
@@ -48,25 +48,23 @@ pub fn show_location() -> Result<()> {
     Ok(())
 }
 
-/// The arguments of the command.
-pub struct DiskArgs {
-    pub dir: String,
-    pub keep: Option<Keep>,
-    pub invocation: Invocation,
-}
-
 impl DiskArgs {
     /// Runs the command.
-    pub fn run(&self) -> Result<()> {
-        operation::run(Kind::Disk, Some(self.command()), &self.invocation, |operation| {
+    pub fn run(&self, invocation: &Invocation) -> Result<()> {
+        operation::run(Kind::Disk, Some(self.command()), invocation, |operation| {
             self.change(operation)
         })
+    }
+
+    /// The named directory. The caller of [`DiskArgs::run`] has checked that there is one.
+    fn dir(&self) -> &str {
+        &self.dir[0]
     }
 
     /// The command line, for any working directory. It leaves the choice of a store to that run,
     /// because either may change.
     fn command(&self) -> String {
-        format!("sudo bramble disk {}", location_word(&self.dir))
+        format!("sudo bramble disk {}", location_word(self.dir()))
     }
 
     fn change(&self, operation: &Operation) -> Result<()> {
@@ -77,7 +75,7 @@ impl DiskArgs {
                 "the WAL is in a separate directory, and `bramble disk` moves only a whole store",
             ));
         }
-        let place = StoreDir::resolve(&lossless::path(&self.dir))?;
+        let place = StoreDir::resolve(&lossless::path(self.dir()))?;
         if place.is(&service.config.data_dir) {
             stay(&service, &place, operation)?;
             // The interrupted run may have adopted the store.

@@ -15,7 +15,7 @@ const DEFAULT_WAIT_SECS: u32 = 300;
     note = "If k3s does not come up on Bramble, it gets its own datastore back, with every write."
 )]
 #[allow(clippy::struct_excessive_bools)] // flags
-pub struct Switch {
+pub struct SwitchArgs {
     /// NAME or NAME=ADDRESS of each server, with --ssh
     #[argh(positional, arg_name = "[board...]")]
     pub boards: Vec<String>,
@@ -62,7 +62,7 @@ pub struct Switch {
 /// off.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "leave", example = "sudo {command_name}\n{command_name} --ssh")]
-pub struct Leave {
+pub struct LeaveArgs {
     /// NAME or NAME=ADDRESS of each server, with --ssh (default: those in --out)
     #[argh(positional, arg_name = "[board...]")]
     pub boards: Vec<String>,
@@ -94,7 +94,7 @@ pub struct Leave {
     example = "sudo {command_name} prepare bramble-cluster/pi1",
     note = "A board cannot check the others: follow \"Without ssh\" in the manual's k3s-servers.md."
 )]
-pub struct Step {
+pub struct StepArgs {
     /// prepare, hold, convert, retire, install, start, finish; pause, drain, restore, release,
     /// join, clean; revert or resume
     #[argh(positional)]

@@ -1,9 +1,10 @@
 //! The `k3s` commands.
 //!
 //! ```text
-//! single/   `switch` and `leave` for one server
-//! several/  the same for several servers, and `step`
-//! pause.rs  stops a sole server for `undo`
+//! arguments.rs  their arguments, and the help
+//! single/       `switch` and `leave` for one server
+//! several/      the same for several servers, and `step`
+//! pause.rs      stops a sole server for `undo`
 //! ```
 
 pub mod arguments;

@@ -4,24 +4,25 @@ use argh::{ArgsInfo, FromArgs};
 use bramble_core::backup::{At, Selection};
 use bramble_core::escape::shell_argument;
 
-use crate::board::operation::{Invocation, location_word};
+use crate::board::operation::location_word;
+use crate::terminal::Consent;
 
 /// Restore this board's service from the newest good backup or salvage. Run it as root.
-#[derive(ArgsInfo, FromArgs)]
+#[derive(ArgsInfo, Clone, FromArgs)]
 #[argh(
     example = "sudo {command_name}\nsudo {command_name} --at 10m\nsudo {command_name} /mnt/backup --dry-run\n\
                sudo {command_name} s3://bucket/home --identity key.txt\nsudo {command_name} --volumes\nsudo {command_name} --volumes shop/data photos/cat.jpg --at 48h",
     note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
 )]
-pub struct Restore {
+pub struct RestoreArgs {
     /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the
     /// service's backups); with --volumes, one NAMESPACE/CLAIM, and any one path within it
     #[argh(positional, arg_name = "[file|dir|url]")]
     pub source: Vec<String>,
     /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m); with
     /// --volumes, a number is that of a copy
-    #[argh(option, arg_name = "revision|time|age")]
-    pub at: Option<String>,
+    #[argh(option, arg_name = "revision|time|age", from_str_fn(moment))]
+    pub at: Option<Moment>,
     /// file with an age secret key, for encrypted backups
     #[argh(option, arg_name = "file")]
     pub identity: Vec<String>,
@@ -50,26 +51,45 @@ pub struct Restore {
     pub yes: bool,
 }
 
-/// The arguments of the command.
+/// The value of `--at`.
 #[derive(Clone)]
-pub struct RestoreArgs {
-    /// A file, a directory or a URL.
-    pub source: Option<String>,
-    /// The files with secret keys.
-    pub identity: Vec<String>,
-    pub member: Option<String>,
-    pub history: Option<u64>,
-    /// The moment to restore, and the text that names it.
-    pub at: Option<(At, String)>,
-    pub no_files: bool,
-    pub no_resume: bool,
-    pub invocation: Invocation,
+pub struct Moment {
+    /// The value as it was given, by which a repeated command is recognised.
+    pub text: String,
+    /// The meaning of `text`, or why it has none. It is parsed once, because an age names a later
+    /// time whenever it is parsed.
+    pub parsed: Result<At, String>,
+}
+
+impl From<At> for Moment {
+    fn from(at: At) -> Moment {
+        let text = match at {
+            At::Revision(revision) => revision.to_string(),
+            At::Time(_) => at.to_string(),
+        };
+        Moment { text, parsed: Ok(at) }
+    }
+}
+
+/// The command reports an invalid value itself, with the exit code of bad arguments.
+fn moment(text: &str) -> Result<Moment, String> {
+    Ok(Moment { text: text.to_owned(), parsed: text.parse() })
 }
 
 impl RestoreArgs {
+    /// The named file, directory or URL. With `--volumes`, it is the claim.
+    pub fn source(&self) -> Option<&str> {
+        self.source.first().map(String::as_str)
+    }
+
+    /// The values of `--dry-run` and `--yes`.
+    pub fn consent(&self) -> Consent {
+        Consent { dry_run: self.dry_run, yes: self.yes }
+    }
+
     /// The moment to restore, unless that is the newest.
-    pub(super) fn moment(&self) -> Option<At> {
-        self.at.as_ref().map(|(at, _)| *at)
+    pub fn moment(&self) -> Option<At> {
+        self.at.as_ref()?.parsed.clone().ok()
     }
 
     /// The query for the timeline.
@@ -90,10 +110,10 @@ impl RestoreArgs {
             words.push("--no-resume".into());
         }
         // An age would name a later moment by the time that the command runs.
-        let at = self
-            .at
-            .clone()
-            .map(|(at, text)| (at, if matches!(at, At::Time(_)) { at.to_string() } else { text }));
+        let at = match self.moment() {
+            Some(time @ At::Time(_)) => Some(time.into()),
+            _ => self.at.clone(),
+        };
         words.join(" ") + &RestoreArgs { at, ..self.clone() }.selection()
     }
 
@@ -102,7 +122,7 @@ impl RestoreArgs {
         let flags = [
             ("member", self.member.clone()),
             ("history", self.history.map(|number| number.to_string())),
-            ("at", self.at.clone().map(|(_, text)| text)),
+            ("at", self.at.clone().map(|moment| moment.text)),
         ];
         flags
             .into_iter()

@@ -230,12 +230,12 @@ impl Histories<'_> {
                 age(end.time),
                 option.origin()
             );
-            let exact = moment.map(|_| (At::Revision(end.revision), end.revision.to_string()));
+            let exact = moment.map(|_| At::Revision(end.revision).into());
             let at = exact.or(request.at.clone());
             println_escaped!("     {}", RestoreArgs { at, ..selecting(&end, request) }.command());
             members.insert(end.member);
         }
-        if !request.invocation.consent.can_ask() {
+        if !request.consent().can_ask() {
             let problem = match (moment, members.len()) {
                 (Some(at), _) => at.describe_ambiguity(),
                 (None, ..=1) => "several histories could be meant".to_owned(),

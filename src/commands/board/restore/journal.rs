@@ -71,10 +71,7 @@ pub fn begin(
 ) -> Result<()> {
     folder::write(RESTORE_REVISION, &format!("{revision}\n"))?;
     folder::write(RESTORE_BACKUP, file.map_or("", |file| &file.name))?;
-    folder::write(
-        RESTORE_COMMAND,
-        &(request.command() + if request.invocation.consent.yes { " --yes" } else { "" }),
-    )?;
+    folder::write(RESTORE_COMMAND, &(request.command() + if request.yes { " --yes" } else { "" }))?;
     folder::write(RESTORE_UNFINISHED, &label(source, request))
 }
 

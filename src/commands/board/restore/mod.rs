@@ -61,11 +61,11 @@ use revision::Traces;
 use source::{Checked, Reader};
 
 pub use super::new_card::VolumeQuery;
-pub use arguments::{Restore, RestoreArgs};
+pub use arguments::RestoreArgs;
 
 /// Runs the command. `identities` are the keys in the request's files.
-pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {
-    operation::run(Kind::Restore, Some(request.command()), &request.invocation, |operation| {
+pub fn run(request: &RestoreArgs, identities: Identities, invocation: &Invocation) -> Result<()> {
+    operation::run(Kind::Restore, Some(request.command()), invocation, |operation| {
         restore(request, identities, operation)?;
         // The interrupted run may have been filling them.
         let is_due = operation.is_resumed && !operation.has_undone() && !request.no_resume;
@@ -113,10 +113,10 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let service = &opened;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
-    let mut source = source::resolve(request.source.as_deref(), service)?;
+    let mut source = source::resolve(request.source(), service)?;
     source.check(&request.to_selection()).map_err(misuse)?;
     let journal = LastRestore::read();
-    let is_rewind = request.at.is_some() && request.source.is_none() && !operation.is_resumed;
+    let is_rewind = request.at.is_some() && request.source.is_empty() && !operation.is_resumed;
     // The default directory's log may be two minutes behind the moment.
     if is_rewind
         && !operation.consent.dry_run
@@ -155,7 +155,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
             )
         );
         if is_empty
-            && request.source.is_none()
+            && request.source.is_empty()
             && let Some(dir) = k3s_copy::only_saved_state(service)
         {
             source = Source::at(&dir)?;

@@ -92,7 +92,7 @@ pub fn prefer(
 /// The places that may have a snapshot, besides this card's `server/db`: the named one, and the
 /// directory that k3s had on the old card, which may be on a disk.
 fn places(chosen: &Candidate, request: &RestoreArgs) -> Vec<PathBuf> {
-    let named = request.source.as_deref().filter(|text| !Destination::is_url(text));
+    let named = request.source().filter(|text| !Destination::is_url(text));
     let carried = chosen.backup.as_ref().map(|state| Description::of(&state.backup.attachments));
     let recorded = carried.and_then(|carried| Some(carried.settings()?.server_dir()));
     named.map(lossless::path).into_iter().chain(recorded).collect()

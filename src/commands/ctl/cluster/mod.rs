@@ -9,9 +9,8 @@ use super::Exit;
 use super::status::Status;
 use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
-use crate::board::cluster::member::arguments::{Install, Recover, Rejoin};
-use crate::board::cluster::member::install::{self, InstallArgs};
-use crate::board::cluster::member::{recover, rejoin};
+use crate::board::cluster::member::arguments::{InstallArgs, RecoverArgs, RejoinArgs};
+use crate::board::cluster::member::{install, recover, rejoin};
 use crate::board::model::pki::roster::Board;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
@@ -40,7 +39,7 @@ pub struct Cluster {
 #[argh(subcommand)]
 enum Subcommand {
     Init(Init),
-    Install(Install),
+    Install(InstallArgs),
     Add(Add),
     Replace(Replace),
     Renew(Renew),
@@ -50,8 +49,8 @@ enum Subcommand {
     Revoke(Revoke),
     Sync(Sync),
     NewCa(NewCa),
-    Recover(Recover),
-    Rejoin(Rejoin),
+    Recover(RecoverArgs),
+    Rejoin(RejoinArgs),
     Status(ClusterStatus),
 }
 
@@ -73,12 +72,8 @@ impl Run for Cluster {
             Subcommand::Init(init) => {
                 init.run(&Command::Init(parse_boards(&init.boards)?), &init.identity)
             }
-            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
-                Ok(install::run(
-                    &folder,
-                    &InstallArgs { new_cluster, no_wait, remove, yes },
-                    &invocation(dry_run, yes)?,
-                )?)
+            Subcommand::Install(args) => {
+                Ok(install::run(&args, &invocation(args.dry_run, args.yes)?)?)
             }
             Subcommand::Add(add) => {
                 add.run(&Command::Add(parse_boards(&add.boards)?), &add.identity)
@@ -116,11 +111,11 @@ impl Run for Cluster {
             Subcommand::NewCa(new_ca) => {
                 new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?), &[])
             }
-            Subcommand::Recover(Recover { board, yes, dry_run }) => {
-                Ok(recover::run(board.as_deref(), &invocation(dry_run, yes)?)?)
+            Subcommand::Recover(args) => {
+                Ok(recover::run(&args, &invocation(args.dry_run, args.yes)?)?)
             }
-            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => {
-                Ok(rejoin::run(board.as_deref(), &invocation(dry_run, yes)?)?)
+            Subcommand::Rejoin(args) => {
+                Ok(rejoin::run(&args, &invocation(args.dry_run, args.yes)?)?)
             }
         }
     }

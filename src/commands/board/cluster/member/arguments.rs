@@ -3,9 +3,9 @@
 use argh::{ArgsInfo, FromArgs};
 
 /// Install a board's folder, and start or join the cluster. Run it as root on that board.
-#[derive(ArgsInfo, FromArgs)]
+#[derive(ArgsInfo, Default, FromArgs)]
 #[argh(subcommand, name = "install", example = "sudo {command_name} pi1")]
-pub struct Install {
+pub struct InstallArgs {
     /// the copy of this board's folder
     #[argh(positional)]
     pub folder: String,
@@ -29,7 +29,7 @@ pub struct Install {
 /// Continue with this board alone after the quorum is lost for good. Run it as root on one board.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "recover", example = "sudo {command_name}")]
-pub struct Recover {
+pub struct RecoverArgs {
     /// this board's name, as a check
     #[argh(positional)]
     pub board: Option<String>,
@@ -45,7 +45,7 @@ pub struct Recover {
 /// each other board.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "rejoin", example = "sudo {command_name} pi1")]
-pub struct Rejoin {
+pub struct RejoinArgs {
     /// the board whose data to continue with (default: any that has a quorum)
     #[argh(positional)]
     pub board: Option<String>,

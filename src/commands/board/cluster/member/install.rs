@@ -25,6 +25,7 @@ use bramble_core::config::{Tls, lossless};
 use bramble_core::escape::shell_argument;
 use bramble_core::pb::etcdserverpb::ResponseHeader;
 
+use super::arguments::InstallArgs;
 use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
 use super::restart::StartedWith;
 use super::settings::MemberSettings;
@@ -49,18 +50,6 @@ use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::terminal::progress::omit_details;
 use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, warn};
 
-/// The flags of the command.
-pub struct InstallArgs {
-    /// `--new-cluster`: the operator has agreed to found the cluster.
-    pub new_cluster: bool,
-    /// `--no-wait`: a missing quorum is no error.
-    pub no_wait: bool,
-    /// `--remove`: the names of the members to remove.
-    pub remove: Vec<String>,
-    /// `--yes`: the operator has agreed to give up a store with other data.
-    pub yes: bool,
-}
-
 /// One run of the command, after its inspection.
 struct Installer<'a> {
     /// Has the folder's boards and client certificate.
@@ -76,8 +65,9 @@ struct Installer<'a> {
     agreement: Agreement<'a>,
 }
 
-/// Installs the folder `dir`, and returns when this board is a voting member.
-pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<()> {
+/// Installs the named folder, and returns when this board is a voting member.
+pub fn run(options: &InstallArgs, invocation: &Invocation) -> Result<()> {
+    let dir = &options.folder;
     let path = &lossless::path(dir);
     let board = check_folder(path, options).map_err(CommandError::unchanged)?.board;
     let removals: String =

@@ -1,6 +1,7 @@
 //! The cluster commands that run on a board. They need the network, and no CA key.
 //!
 //! ```text
+//! arguments.rs     their arguments, and the help
 //! configuration.rs the files of a board's folder that follow from the roster
 //! install.rs       `install`, which makes a board match its folder
 //! install_plan.rs  its decisions, without I/O

@@ -9,6 +9,7 @@
 use bramble_core::data_dir::Marker;
 use bramble_core::pb::etcdserverpb::Member;
 
+use super::arguments::RecoverArgs;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::remote::probe::{self, Probe, Target};
 use crate::board::model::remote::waiting::Waiting;
@@ -19,14 +20,14 @@ use crate::terminal::{Plan, Question, Result, failure, misuse};
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
 
-/// Recovers the cluster on this board, and returns when it serves. If the operator has `named` a
+/// Recovers the cluster on this board, and returns when it serves. If the operator has named a
 /// board, it must be this one.
-pub fn run(named: Option<&str>, invocation: &Invocation) -> Result<()> {
+pub fn run(args: &RecoverArgs, invocation: &Invocation) -> Result<()> {
     operation::run(
         Kind::Recover,
         Some("sudo bramble cluster recover".into()),
         invocation,
-        |operation| recover(named, operation),
+        |operation| recover(args.board.as_deref(), operation),
     )
 }
 

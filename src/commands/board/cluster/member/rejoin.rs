@@ -24,6 +24,7 @@ use bramble_core::error::Verdict;
 use bramble_core::escape::shell_argument;
 use bramble_core::pb::etcdserverpb::Member;
 
+use super::arguments::RejoinArgs;
 use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::store::{Aside, Store, Summary};
@@ -56,9 +57,10 @@ struct RunningCluster {
     source: String,
 }
 
-/// Joins the cluster of the board `source`, or of any other board. Returns when this board is a
+/// Joins the cluster of the named board, or of any other board. Returns when this board is a
 /// voting member.
-pub fn run(source: Option<&str>, invocation: &Invocation) -> Result<()> {
+pub fn run(args: &RejoinArgs, invocation: &Invocation) -> Result<()> {
+    let source = args.board.as_deref();
     let line =
         format!("sudo bramble cluster rejoin {}", source.map(shell_argument).unwrap_or_default());
     operation::run(Kind::Rejoin, Some(line.trim_end().into()), invocation, |operation| {

@@ -13,6 +13,7 @@ use bramble_core::net::local::is_local;
 use bramble_core::plural::counted;
 
 use super::inspect::{lock_held_etcd, propose};
+use crate::board::cluster::member::arguments::InstallArgs;
 use crate::board::cluster::member::install;
 use crate::board::disk::relocate_without_store;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
@@ -178,12 +179,7 @@ pub fn install(
     if founds && !Service::inspect()?.config.dirs().member.exists() {
         return Err(failure("the converted store is missing"));
     }
-    let options = install::InstallArgs {
-        new_cluster: founds,
-        no_wait: false,
-        remove: Vec::new(),
-        yes: !founds,
-    };
+    let options = InstallArgs { new_cluster: founds, yes: !founds, ..InstallArgs::default() };
     install::install(&staged_folder(), &options, operation)?;
     let base = converted.map_or_else(|| Service::inspect()?.start_for_revision(), Ok)?;
     record.log_end.get_or_insert_default().contents = Some((base, 0));

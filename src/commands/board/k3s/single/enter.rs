@@ -39,20 +39,21 @@ use crate::terminal::{Plan, Result, choose, failure, print_lines};
 /// Runs the command.
 pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Result<()> {
     let asks = operation.consent.can_ask();
-    let step = match plan::switch(&node.facts, request.choice, asks)? {
+    let step = match plan::switch(&node.facts, request.choice(), asks)? {
         Switch::Ask => plan::switch(&node.facts, Some(ask(node)?), asks)?,
         Switch::Select | Switch::Adjust if declines_restore(node, request) => Switch::Fresh(None),
         step => step,
     };
-    let proposal = Proposal::make(node, step, request.wishes, asks)?;
-    let is_wanted = asks || request.wishes != Wishes::default();
+    let proposal = Proposal::make(node, step, request.wishes(), asks)?;
+    let is_wanted = asks || request.wishes() != Wishes::default();
     if has_work(node, &proposal, is_wanted)? {
         let Some(agreement) = operation.agree(&proposal.describe(node))? else { return Ok(()) };
-        let journal = carry_out(node, &proposal, request.timeout, agreement)?;
+        let journal =
+            carry_out(node, &proposal, Duration::from_secs(request.wait.into()), agreement)?;
         finish(node, journal, operation)?;
     } else {
         println_lossy!("k3s is already set to use Bramble.");
-        if request.wishes.low_wear == Some(true) && !node.facts.is_sole_server() {
+        if request.low_wear && !node.facts.is_sole_server() {
             println_lossy!(
                 "Its leader elections stay on, with their writes, because other servers can reach the store."
             );
@@ -80,7 +81,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
                     .remedy("Remove the cause above, and run this again"));
             }
         }
-        if request.choice == Some(Choice::Fresh) && node.facts.is_installed() {
+        if request.fresh && node.facts.is_installed() {
             println_lossy!("To start afresh, uninstall k3s first.");
         }
     }
@@ -89,7 +90,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
 
 /// Whether the service waits for a restore, and the owner asks for an empty cluster instead.
 fn declines_restore(node: &Node, request: &SwitchArgs) -> bool {
-    request.choice == Some(Choice::Fresh) && node.awaits_restore() && !node.facts.runs_on_store()
+    request.fresh && node.awaits_restore() && !node.facts.runs_on_store()
 }
 
 fn ask(node: &Node) -> Result<Choice> {

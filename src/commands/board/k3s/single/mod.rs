@@ -35,37 +35,50 @@ pub mod sqlite;
 
 use std::time::Duration;
 
+use super::arguments::{LeaveArgs, SwitchArgs};
 use crate::board::model::k3s::Handover;
 use crate::board::operation::{self, Invocation, Kind};
 use crate::terminal::Result;
 use facts::Node;
+use plan::Choice;
 
-pub use crate::board::model::k3s::journal::Direction;
 pub use inherit::Wishes;
-pub use plan::Choice;
 
-/// The arguments of either command.
-pub struct SwitchArgs {
-    pub command: Direction,
-    pub invocation: Invocation,
-    /// How long k3s may take to become ready and to write.
-    pub timeout: Duration,
-    pub choice: Option<Choice>,
-    pub wishes: Wishes,
+/// Runs `k3s switch`.
+pub fn switch(args: &SwitchArgs, invocation: &Invocation) -> Result<()> {
+    let kind = if args.fresh { Kind::Fresh } else { Kind::Switch };
+    operation::run(kind, None, invocation, |operation| enter::run(&mut inspect()?, args, operation))
+}
+
+/// Runs `k3s leave`.
+pub fn leave(args: &LeaveArgs, invocation: &Invocation) -> Result<()> {
+    operation::run(Kind::Switch, None, invocation, |operation| {
+        leave::run(&inspect()?, operation, Duration::from_secs(args.wait.into()))
+    })
+}
+
+fn inspect() -> Result<Node> {
+    // Even a damaged record shows that the other servers are involved.
+    Handover::read()?;
+    Node::inspect()
 }
 
 impl SwitchArgs {
-    /// Runs the command.
-    pub fn run(&self) -> Result<()> {
-        let kind = if self.choice == Some(Choice::Fresh) { Kind::Fresh } else { Kind::Switch };
-        operation::run(kind, None, &self.invocation, |operation| {
-            // Even a damaged record shows that the other servers are involved.
-            Handover::read()?;
-            let mut node = Node::inspect()?;
-            match self.command {
-                Direction::Switch => enter::run(&mut node, self, operation),
-                Direction::Leave => leave::run(&node, operation, self.timeout),
-            }
-        })
+    /// What `--continue` or `--fresh` asks for. The caller has checked that at most one is given.
+    fn choice(&self) -> Option<Choice> {
+        either(self.continues, self.fresh)
+            .map(|continues| if continues { Choice::Continue } else { Choice::Fresh })
     }
+
+    fn wishes(&self) -> Wishes {
+        Wishes {
+            tls: either(self.tls, self.no_tls),
+            low_wear: either(self.low_wear, self.no_low_wear),
+        }
+    }
+}
+
+/// Whether the first of two opposite flags is given. `None` if neither is.
+fn either(first: bool, second: bool) -> Option<bool> {
+    (first || second).then_some(first)
 }
