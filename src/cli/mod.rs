@@ -94,8 +94,8 @@ fn print_help(program: Program) -> ExitCode {
 }
 
 /// The etcd tool that the binary is named after, if any. Under such a name it never runs a server.
-fn tool_name(path: &str) -> Option<&str> {
-    path.rsplit('/').next().filter(|name| matches!(*name, "etcdctl" | "etcdutl"))
+fn tool_name(path: &str) -> Option<&'static str> {
+    ["etcdctl", "etcdutl"].into_iter().find(|tool| path.rsplit('/').next() == Some(tool))
 }
 
 fn name(program: Program) -> &'static str {

@@ -4,8 +4,8 @@ use bramble_core::config::lossless;
 
 use super::Exit;
 use crate::board::backup::{self, BackupArgs};
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
-use crate::frontend::native::Run;
 use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 

@@ -7,7 +7,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{IsTerminal, Write, stderr};
 use std::time::{Duration, Instant};
 
-use bramble_core::config::value::Form;
+use argh::{ArgsInfo, FromArgs};
+use bramble_core::config::lossless;
 use bramble_core::go::{quote, quote_bytes};
 use bramble_core::pb::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
@@ -20,23 +21,11 @@ use smol::Timer;
 use super::Exit;
 use super::lock::signals;
 use crate::client::{Client, Failure, block_on};
-use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::command::{Run, group};
+use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::Session;
-
-/// Flags of `check perf`.
-pub const PERF: &[Flag] = &[
-    flag("load", Form::Text, "s", "writes per second: s (150), m (1000), l (8000) or xl (15000)"),
-    flag(
-        "prefix",
-        Form::Text,
-        "/etcdctl-check-perf/",
-        "write under this prefix, which must have no keys; it is emptied afterwards",
-    ),
-    flag("duration", Form::Duration, "60s", "how long to write"),
-    switch("auto-compact", "afterwards, discard the history of all keys"),
-    switch("auto-defrag", "afterwards, defragment each endpoint"),
-];
+use crate::frontend::values::duration;
 
 /// The length of a key after the prefix, in bytes.
 const KEY_BYTES: usize = 256;
@@ -71,39 +60,71 @@ impl Load {
     }
 }
 
-/// `check perf`
-pub fn perf(line: &CommandLine) -> Result<(), Exit> {
-    let load = Load::parse(line.text("load"))?;
-    let duration = line.duration("duration");
-    let prefix = line.bytes("prefix");
-    if duration.is_zero() {
-        return Err(Exit::bad_args("--duration must be positive"));
+group! {
+    /// Test a cluster under load
+    #[argh(subcommand, name = "check")]
+    struct CheckArgs {
+        Perf(PerfArgs),
     }
-    let mut session = Session::open(line)?;
-    let (key, range_end) = prefix_range::<Bytes>(&prefix);
-    let first = RangeRequest {
-        key: key.clone(),
-        range_end: range_end.clone(),
-        limit: 1,
-        ..RangeRequest::default()
-    };
-    if !session.call(&first)?.kvs.is_empty() {
-        let remedy =
-            format!("Delete with '{} del --prefix {}' first", line.program, line.text("prefix"));
-        return Err(Exit::invalid_input(format!(
-            "prefix {} has keys. {remedy}",
-            quote_bytes(&prefix)
-        )));
-    }
+}
 
-    let (samples, elapsed) = measure(&session, load, &prefix, duration)?;
-    let cleaned =
-        clean_up(line, &mut session, &DeleteRangeRequest { key, range_end, prev_kv: false });
-    let (report, has_passed) = samples.judge(load, elapsed);
-    session.out.lines(&report);
-    session.out.flush()?;
-    cleaned?;
-    if has_passed { Ok(()) } else { Err(Exit::error("")) }
+/// Write keys at a fixed rate, and check the throughput and latency
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "perf")]
+struct PerfArgs {
+    #[argh(positional, hidden_help)]
+    _ignored: Vec<String>,
+    /// writes per second: s (150), m (1000), l (8000) or xl (15000) (default: s)
+    #[argh(option, arg_name = "TEXT", default = r#""s".into()"#)]
+    load: String,
+    /// write under this prefix, which must have no keys; it is emptied afterwards (default:
+    /// /etcdctl-check-perf/)
+    #[argh(option, arg_name = "TEXT", default = r#""/etcdctl-check-perf/".into()"#)]
+    prefix: String,
+    /// how long to write (default: 60s)
+    #[argh(option, arg_name = "TIME", default = "Duration::from_mins(1)", from_str_fn(duration))]
+    duration: Duration,
+    /// afterwards, discard the history of all keys
+    #[argh(switch)]
+    auto_compact: bool,
+    /// afterwards, defragment each endpoint
+    #[argh(switch)]
+    auto_defrag: bool,
+}
+
+impl Run for PerfArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let load = Load::parse(&self.load)?;
+        let prefix = lossless::bytes(&self.prefix);
+        if self.duration.is_zero() {
+            return Err(Exit::bad_args("--duration must be positive"));
+        }
+        let mut session = Session::open(line)?;
+        let (key, range_end) = prefix_range::<Bytes>(&prefix);
+        let first = RangeRequest {
+            key: key.clone(),
+            range_end: range_end.clone(),
+            limit: 1,
+            ..RangeRequest::default()
+        };
+        if !session.call(&first)?.kvs.is_empty() {
+            let remedy =
+                format!("Delete with '{} del --prefix {}' first", line.program, self.prefix);
+            return Err(Exit::invalid_input(format!(
+                "prefix {} has keys. {remedy}",
+                quote_bytes(&prefix)
+            )));
+        }
+
+        let (samples, elapsed) = measure(&session, load, &prefix, self.duration)?;
+        let cleaned =
+            clean_up(&self, &mut session, &DeleteRangeRequest { key, range_end, prev_kv: false });
+        let (report, has_passed) = samples.judge(load, elapsed);
+        session.out.lines(&report);
+        session.out.flush()?;
+        cleaned?;
+        if has_passed { Ok(()) } else { Err(Exit::error("")) }
+    }
 }
 
 /// Writes keys until `duration` is over or a signal arrives. Returns the results and the time that
@@ -278,7 +299,7 @@ impl Samples {
 
 /// Deletes the keys, then compacts and defragments if the flags ask for it.
 fn clean_up(
-    line: &CommandLine,
+    args: &PerfArgs,
     session: &mut Session,
     delete: &DeleteRangeRequest,
 ) -> Result<(), Exit> {
@@ -286,17 +307,17 @@ fn clean_up(
     let deleted = session.call(delete).map_err(|exit| {
         Exit::error(format!(
             "cannot delete the keys under {}: {}",
-            quote_bytes(&line.bytes("prefix")),
+            quote_bytes(&lossless::bytes(&args.prefix)),
             exit.text
         ))
     })?;
-    if line.is_on("auto-compact") {
+    if args.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
         println_lossy!("Compacting with revision {revision}");
         session.call(&CompactionRequest { revision, physical: true })?;
         println_lossy!("Compacted with revision {revision}");
     }
-    if line.is_on("auto-defrag") {
+    if args.auto_defrag {
         for endpoint in session.endpoints() {
             println_lossy!("Defragmenting {}", quote(&endpoint));
             session.client = session.client_for(std::slice::from_ref(&endpoint));

@@ -4,8 +4,8 @@ use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
 use crate::board::{close, operation};
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
-use crate::frontend::native::Run;
 use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 

@@ -3,8 +3,8 @@
 use super::Exit;
 use crate::board::disk::{DiskArgs, show_location};
 use crate::board::model::service::remount;
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
-use crate::frontend::native::Run;
 use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use bramble_core::config::value::Form;
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::go::{Nanos, format_duration};
 use bramble_core::grpc::Code;
 use bramble_core::pb::etcdserverpb::{
@@ -13,20 +13,70 @@ use futures_util::stream::FuturesUnordered;
 
 use super::Exit;
 use crate::client::{Client, Failure, block_on};
-use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::command::Run;
+use crate::frontend::flags::CommandLine;
 use crate::frontend::format::{HashReport, Health, HealthReport, StatusReport};
 use crate::frontend::session::{Session, check_key_is_readable};
 
-/// Flags of `endpoint`.
-pub const FLAGS: &[Flag] =
-    &[switch("cluster", "use all members of the cluster, not only those in --endpoints")];
-/// Flags of `endpoint hashkv`.
-pub const HASH: &[Flag] =
-    &[flag("rev", Form::Number, "0", "hash the history up to this revision; 0 means the latest")];
+/// Check the health and status of endpoints
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "endpoint")]
+pub struct EndpointArgs {
+    /// use all members of the cluster, not only those in --endpoints
+    #[argh(switch)]
+    cluster: bool,
+    #[argh(subcommand)]
+    command: Subcommand,
+}
+
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand)]
+enum Subcommand {
+    Health(HealthArgs),
+    Status(StatusArgs),
+    HashKv(HashKvArgs),
+}
+
+/// Check that each endpoint serves reads and has no alarms
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "health")]
+struct HealthArgs {
+    #[argh(positional, hidden_help)]
+    _ignored: Vec<String>,
+}
+
+/// Show each endpoint's version, database size and Raft state
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "status")]
+struct StatusArgs {
+    #[argh(positional, hidden_help)]
+    _ignored: Vec<String>,
+}
+
+/// Hash each endpoint's key history, to detect diverged members
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "hashkv")]
+struct HashKvArgs {
+    #[argh(positional, hidden_help)]
+    _ignored: Vec<String>,
+    /// hash the history up to this revision; 0 means the latest
+    #[argh(option, arg_name = "N", default = "0")]
+    rev: i64,
+}
+
+impl Run for EndpointArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        match self.command {
+            Subcommand::Health(HealthArgs { .. }) => health(self.cluster, line),
+            Subcommand::Status(StatusArgs { .. }) => status(self.cluster, line),
+            Subcommand::HashKv(args) => hashkv(&args, self.cluster, line),
+        }
+    }
+}
 
 /// The endpoints to act on: `--endpoints`, or with `--cluster` the client URLs of all members.
-pub fn endpoints(line: &CommandLine, session: &mut Session) -> Result<Vec<String>, Exit> {
-    if !line.is_on("cluster") {
+pub fn endpoints(cluster: bool, session: &mut Session) -> Result<Vec<String>, Exit> {
+    if !cluster {
         return Ok(session.endpoints());
     }
     let response = session.call(&MemberListRequest { linearizable: true });
@@ -50,12 +100,12 @@ pub fn took(start: Instant) -> String {
 }
 
 /// `endpoint health`: checks all endpoints concurrently and reports them in completion order.
-pub fn health(line: &CommandLine) -> Result<(), Exit> {
+fn health(cluster: bool, line: &CommandLine) -> Result<(), Exit> {
     // A failed login is reported as the error of its endpoint.
     check_key_is_readable(line)?;
     let mut session = Session::new(line)?;
     let limit = session.timeout;
-    let endpoints = endpoints(line, &mut session)?;
+    let endpoints = endpoints(cluster, &mut session)?;
     let checks: FuturesUnordered<_> = endpoints
         .into_iter()
         .map(|endpoint| {
@@ -110,14 +160,14 @@ type Responses<R> = (Vec<(String, R)>, Option<Exit>);
 /// Runs `call` on each endpoint in turn. Failures are reported on stderr, using `what` to name
 /// the requested data.
 fn call_each<R>(
-    line: &CommandLine,
+    cluster: bool,
     session: &mut Session,
     what: &str,
     call: impl Fn(&mut Session) -> Result<R, Exit>,
 ) -> Result<Responses<R>, Exit> {
     let mut responses = Vec::new();
     let mut last_error = None;
-    for endpoint in endpoints(line, session)? {
+    for endpoint in endpoints(cluster, session)? {
         session.client = session.client_for(std::slice::from_ref(&endpoint));
         match call(session) {
             Ok(response) => responses.push((endpoint, response)),
@@ -131,20 +181,20 @@ fn call_each<R>(
 }
 
 /// `endpoint status`
-pub fn status(line: &CommandLine) -> Result<(), Exit> {
+fn status(cluster: bool, line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
     let (responses, last_error) =
-        call_each(line, &mut session, "status", |session| session.call(&StatusRequest {}))?;
+        call_each(cluster, &mut session, "status", |session| session.call(&StatusRequest {}))?;
     session.show(&StatusReport(responses))?;
     last_error.map_or(Ok(()), |_| Err(Exit::error("")))
 }
 
 /// `endpoint hashkv`
-pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
+fn hashkv(args: &HashKvArgs, cluster: bool, line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let request = HashKvRequest { revision: line.number("rev") };
+    let request = HashKvRequest { revision: args.rev };
     let (responses, last_error) =
-        call_each(line, &mut session, "hash", |session| Ok(session.call_long(&request)?))?;
+        call_each(cluster, &mut session, "hash", |session| Ok(session.call_long(&request)?))?;
     session.show(&HashReport(responses))?;
     last_error.map_or(Ok(()), Err)
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::grpc::Code;
 use bramble_core::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -12,41 +13,72 @@ use smol::Timer;
 
 use super::Exit;
 use crate::client::{Client, Connection, Failure, Method, Renewals, block_on, timeout_after};
-use crate::frontend::flags::{CommandLine, Flag, integer, lease_id, switch};
+use crate::frontend::command::{Run, group};
+use crate::frontend::flags::CommandLine;
 use crate::frontend::format::{self, Revoked, TimeToLive};
 use crate::frontend::output::Format;
 use crate::frontend::session::Session;
+use crate::frontend::values::{integer, lease_id};
 
-/// Flags of `lease timetolive`.
-pub const TIME_TO_LIVE: &[Flag] = &[switch("keys", "also list the keys attached to the lease")];
-/// Flags of `lease keep-alive`.
-pub const KEEP_ALIVE: &[Flag] = &[switch("once", "renew the lease once and exit")];
-
-/// `lease grant TTL`
-pub fn grant(line: &CommandLine) -> Result<(), Exit> {
-    let [ttl] = &line.args[..] else {
-        return Err(Exit::bad_args("lease grant command needs TTL argument"));
-    };
-    let ttl =
-        integer(ttl, 10, "ParseInt").map_err(|why| Exit::bad_args(format!("bad TTL ({why})")))?;
-    let mut session = Session::open(line)?;
-    let response = session.call(&LeaseGrantRequest { ttl, id: 0 });
-    let response = response
-        .map_err(|exit| Exit { text: format!("failed to grant lease ({})", exit.text), ..exit })?;
-    session.show(&response)
+group! {
+    /// Manage leases, which delete their keys unless they are renewed in time
+    #[argh(subcommand, name = "lease")]
+    struct LeaseArgs {
+        Grant(GrantArgs),
+        Revoke(RevokeArgs),
+        TimeToLive(TimeToLiveArgs),
+        List(ListArgs),
+        KeepAlive(KeepAliveArgs),
+    }
 }
 
-/// `lease revoke ID`
-pub fn revoke(line: &CommandLine) -> Result<(), Exit> {
-    let [id] = &line.args[..] else {
-        return Err(Exit::bad_args("lease revoke command needs 1 argument"));
-    };
-    let id = lease_id(id, " arg")?;
-    let mut session = Session::open(line)?;
-    let response = session.call(&LeaseRevokeRequest { id });
-    let response = response
-        .map_err(|exit| Exit { text: format!("failed to revoke lease ({})", exit.text), ..exit })?;
-    session.show(&Revoked(id, response))
+/// Create a lease with a TTL of SECONDS and print its id
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "grant")]
+struct GrantArgs {
+    #[argh(positional, arg_name = "SECONDS")]
+    args: Vec<String>,
+}
+
+impl Run for GrantArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [ttl] = &self.args[..] else {
+            return Err(Exit::bad_args("lease grant command needs TTL argument"));
+        };
+        let ttl = integer(ttl, 10, "ParseInt")
+            .map_err(|why| Exit::bad_args(format!("bad TTL ({why})")))?;
+        let mut session = Session::open(line)?;
+        let response = session.call(&LeaseGrantRequest { ttl, id: 0 });
+        let response = response.map_err(|exit| Exit {
+            text: format!("failed to grant lease ({})", exit.text),
+            ..exit
+        })?;
+        session.show(&response)
+    }
+}
+
+/// Revoke a lease and delete its keys
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "revoke")]
+struct RevokeArgs {
+    #[argh(positional, arg_name = "ID")]
+    args: Vec<String>,
+}
+
+impl Run for RevokeArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [id] = &self.args[..] else {
+            return Err(Exit::bad_args("lease revoke command needs 1 argument"));
+        };
+        let id = lease_id(id, " arg")?;
+        let mut session = Session::open(line)?;
+        let response = session.call(&LeaseRevokeRequest { id });
+        let response = response.map_err(|exit| Exit {
+            text: format!("failed to revoke lease ({})", exit.text),
+            ..exit
+        })?;
+        session.show(&Revoked(id, response))
+    }
 }
 
 /// etcdctl uses the exit code of a connection error for every failure of these commands.
@@ -54,53 +86,86 @@ fn as_connection_error(exit: Exit) -> Exit {
     Exit::bad_connection(exit.text)
 }
 
-/// `lease timetolive ID`
-pub fn time_to_live(line: &CommandLine) -> Result<(), Exit> {
-    let [id] = &line.args[..] else {
-        return Err(Exit::bad_args("lease timetolive command needs lease ID as argument"));
-    };
-    let id = lease_id(id, " arg")?;
-    let keys = line.is_on("keys");
-    let mut session = Session::open(line)?;
-    let response = session
-        .call_without_timeout(&LeaseTimeToLiveRequest { id, keys })
-        .map_err(as_connection_error)?;
-    session.show(&TimeToLive(response, keys))
+/// Show the time until a lease expires
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "timetolive")]
+struct TimeToLiveArgs {
+    #[argh(positional, arg_name = "ID")]
+    args: Vec<String>,
+    /// also list the keys attached to the lease
+    #[argh(switch)]
+    keys: bool,
 }
 
-/// `lease list`
-pub fn list(line: &CommandLine) -> Result<(), Exit> {
-    let mut session = Session::open(line)?;
-    let response =
-        session.call_without_timeout(&LeaseLeasesRequest {}).map_err(as_connection_error)?;
-    session.show(&response)
+impl Run for TimeToLiveArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [id] = &self.args[..] else {
+            return Err(Exit::bad_args("lease timetolive command needs lease ID as argument"));
+        };
+        let id = lease_id(id, " arg")?;
+        let keys = self.keys;
+        let mut session = Session::open(line)?;
+        let response = session
+            .call_without_timeout(&LeaseTimeToLiveRequest { id, keys })
+            .map_err(as_connection_error)?;
+        session.show(&TimeToLive(response, keys))
+    }
 }
 
-/// `lease keep-alive ID`
-pub fn keep_alive(line: &CommandLine) -> Result<(), Exit> {
-    let [id] = &line.args[..] else {
-        return Err(Exit::bad_args("lease keep-alive command needs lease ID as argument"));
-    };
-    let id = lease_id(id, " arg")?;
-    let mut session = Session::open(line)?;
-    if line.is_on("once") {
-        let response = block_on(renew(&mut session.client, id, None))
-            .map_err(|failure| as_connection_error(failure.into()))?;
-        if response.ttl <= 0 {
-            return Err(Exit::bad_connection("etcdserver: requested lease not found"));
+/// List the ids of all leases
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "list")]
+struct ListArgs {
+    #[argh(positional, hidden_help)]
+    _ignored: Vec<String>,
+}
+
+impl Run for ListArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let mut session = Session::open(line)?;
+        let response =
+            session.call_without_timeout(&LeaseLeasesRequest {}).map_err(as_connection_error)?;
+        session.show(&response)
+    }
+}
+
+/// Keep renewing a lease until interrupted
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "keep-alive")]
+struct KeepAliveArgs {
+    #[argh(positional, arg_name = "ID")]
+    args: Vec<String>,
+    /// renew the lease once and exit
+    #[argh(switch)]
+    once: bool,
+}
+
+impl Run for KeepAliveArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [id] = &self.args[..] else {
+            return Err(Exit::bad_args("lease keep-alive command needs lease ID as argument"));
+        };
+        let id = lease_id(id, " arg")?;
+        let mut session = Session::open(line)?;
+        if self.once {
+            let response = block_on(renew(&mut session.client, id, None))
+                .map_err(|failure| as_connection_error(failure.into()))?;
+            if response.ttl <= 0 {
+                return Err(Exit::bad_connection("etcdserver: requested lease not found"));
+            }
+            return session.show(&response);
         }
-        return session.show(&response);
+        let mut keep_alive = KeepAlive { id, ttl: Duration::ZERO, expiry: None };
+        while let Some(response) = block_on(keep_alive.renew_when_due(&mut session.client))
+            .map_err(|failure| as_connection_error(failure.into()))?
+        {
+            session.show(&response)?;
+        }
+        if session.out.format == Format::Simple {
+            session.out.line(format_args!("lease {} expired or revoked.", format::lease_id(id)));
+        }
+        session.out.flush()
     }
-    let mut keep_alive = KeepAlive { id, ttl: Duration::ZERO, expiry: None };
-    while let Some(response) = block_on(keep_alive.renew_when_due(&mut session.client))
-        .map_err(|failure| as_connection_error(failure.into()))?
-    {
-        session.show(&response)?;
-    }
-    if session.out.format == Format::Simple {
-        session.out.line(format_args!("lease {} expired or revoked.", format::lease_id(id)));
-    }
-    session.out.flush()
 }
 
 /// Renews a lease after every third of its TTL.

@@ -7,9 +7,9 @@
 use std::pin::pin;
 use std::process::{Command, Stdio};
 
+use argh::{ArgsInfo, FromArgs};
 use async_signal::{Signal, Signals};
 use bramble_core::config::lossless;
-use bramble_core::config::value::Form;
 use bramble_core::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use bramble_core::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, PutRequest, RangeRequest,
@@ -23,44 +23,60 @@ use super::Exit;
 use super::lease::KeepAlive;
 use super::watch::ended;
 use crate::client::{Client, block_on};
-use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::command::Run;
+use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::Session;
 use crate::frontend::watch_stream::{WatchStream, reason};
 
-/// Flags of `lock`.
-pub const LOCK: &[Flag] =
-    &[flag("ttl", Form::Number, "10", "seconds until the lock is released if this process dies")];
-/// Flags of `elect`.
-pub const ELECT: &[Flag] = &[Flag {
-    short: Some('l'),
-    ..switch("listen", "print each new leader instead of campaigning")
-}];
-
 /// The lease TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
 const DEFAULT_TTL: i64 = 60;
 
-/// `lock NAME [COMMAND...]`
-pub fn lock(line: &CommandLine) -> Result<(), Exit> {
-    let Some((name, command)) = line.args.split_first() else {
-        return Err(Exit::bad_args(
-            "lock takes a lock name argument and an optional command to execute",
-        ));
-    };
-    let ttl = Some(line.number("ttl")).filter(|ttl| *ttl > 0).unwrap_or(DEFAULT_TTL);
-    campaign(line, name, "", ttl, command)
+/// Acquire a lock and hold it while COMMAND runs, or until interrupted
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "lock")]
+pub struct LockArgs {
+    #[argh(positional, arg_name = "NAME [COMMAND...]")]
+    args: Vec<String>,
+    /// seconds until the lock is released if this process dies (default: 10)
+    #[argh(option, arg_name = "N", default = "10")]
+    ttl: i64,
 }
 
-/// `elect NAME VALUE` and `elect --listen NAME`
-pub fn elect(line: &CommandLine) -> Result<(), Exit> {
-    match (&line.args[..], line.is_on("listen")) {
-        ([name], true) => observe(line, name),
-        ([name, value], false) => campaign(line, name, value, DEFAULT_TTL, &[]),
-        ([_], false) => Err(Exit::bad_args("no proposal argument but -l not set")),
-        ([_, _], true) => Err(Exit::bad_args("proposal given but -l is set")),
-        _ => Err(Exit::bad_args(
-            "elect takes one election name argument and an optional proposal argument",
-        )),
+impl Run for LockArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let Some((name, command)) = self.args.split_first() else {
+            return Err(Exit::bad_args(
+                "lock takes a lock name argument and an optional command to execute",
+            ));
+        };
+        let ttl = if self.ttl > 0 { self.ttl } else { DEFAULT_TTL };
+        campaign(line, name, "", ttl, command)
+    }
+}
+
+/// Campaign in a leader election with VALUE, or observe it with --listen
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "elect")]
+pub struct ElectArgs {
+    #[argh(positional, arg_name = "NAME [VALUE]")]
+    args: Vec<String>,
+    /// print each new leader instead of campaigning
+    #[argh(switch, short = 'l')]
+    listen: bool,
+}
+
+impl Run for ElectArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        match (&self.args[..], self.listen) {
+            ([name], true) => observe(line, name),
+            ([name, value], false) => campaign(line, name, value, DEFAULT_TTL, &[]),
+            ([_], false) => Err(Exit::bad_args("no proposal argument but -l not set")),
+            ([_, _], true) => Err(Exit::bad_args("proposal given but -l is set")),
+            _ => Err(Exit::bad_args(
+                "elect takes one election name argument and an optional proposal argument",
+            )),
+        }
     }
 }
 

@@ -10,8 +10,8 @@ use bramble_core::migrate::{History, Options, Outcome, Report, migrate};
 use bramble_core::plural::counted;
 
 use super::Exit;
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
-use crate::frontend::native::Run;
 use crate::frontend::output::Format;
 use crate::frontend::saved_state::read_identities;
 use crate::terminal::print_lines;

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::config::lossless;
-use bramble_core::config::value::Form;
 use bramble_core::pb::etcdserverpb::request_op::Request;
 use bramble_core::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
@@ -14,56 +14,11 @@ use bytes::Bytes;
 
 use super::Exit;
 use crate::client::{Client, Endpoint, Failure, Options, block_on, timeout_after};
-use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::command::Run;
+use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::{Session, log_in, login, tls};
 use crate::frontend::watch_stream::{WatchStream, reason};
-
-/// Flags of `make-mirror`.
-pub const FLAGS: &[Flag] = &[
-    flag("prefix", Form::Text, "", "mirror only the keys that start with this prefix"),
-    flag("dest-prefix", Form::Text, "", "replace --prefix with this prefix in the destination"),
-    switch("no-dest-prefix", "strip --prefix from the keys in the destination"),
-    flag(
-        "rev",
-        Form::Number,
-        "0",
-        "skip the initial copy and mirror the changes from this revision on",
-    ),
-    flag(
-        "max-txn-ops",
-        Form::Number,
-        "128",
-        "maximum number of operations per destination transaction",
-    ),
-    switch("once", "exit after the initial copy instead of following changes"),
-    flag(
-        "dest-cacert",
-        Form::Text,
-        "",
-        "PEM file with the CA certificates that verify the destination",
-    ),
-    flag("dest-cert", Form::Text, "", "PEM file with the client certificate for the destination"),
-    flag("dest-key", Form::Text, "", "PEM file with the private key of --dest-cert"),
-    flag(
-        "dest-insecure-transport",
-        Form::Bool,
-        "true",
-        "like --insecure-transport, for the destination",
-    ),
-    flag(
-        "dest-user",
-        Form::Text,
-        "",
-        "log in to the destination as NAME:PASSWORD, or as NAME with a password prompt",
-    ),
-    flag(
-        "dest-password",
-        Form::Text,
-        "",
-        "password for --dest-user, which is then taken as the name only",
-    ),
-];
 
 /// The number of keys per range request.
 const BATCH: i64 = 1000;
@@ -120,60 +75,107 @@ impl Mirror {
     }
 }
 
-/// `make-mirror DESTINATION`
-pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
-    let [endpoint] = &line.args[..] else {
-        return Err(Exit::bad_args("make-mirror takes one destination argument"));
-    };
-    if line.is_on("no-dest-prefix") && !line.text("dest-prefix").is_empty() {
-        let why =
-            "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
-        return Err(Exit::bad_args(why));
-    }
-    // etcdctl asks for the destination's password first.
-    let credentials =
-        login(line.text("dest-user"), line.text("dest-password"), "Destination Password: ")?;
-    let mut session = Session::open(line)?;
-    let prefix = line.text("prefix");
-    let new_prefix = match line.text("dest-prefix") {
-        _ if line.is_on("no-dest-prefix") => "",
-        "" => prefix,
-        other => other,
-    };
-    let options = Options {
-        endpoints: vec![Endpoint::parse(endpoint)],
-        tls: tls(line, "dest-")?,
-        always_tls: !line.is_on("dest-insecure-transport"),
-        credentials,
-        ..session.client.options().clone()
-    };
-    let mut mirror = Mirror {
-        destination: Client::new(options),
-        prefix: lossless::bytes(prefix),
-        new_prefix: lossless::bytes(new_prefix),
-        max_ops: usize::try_from(line.number("max-txn-ops"))
-            .ok()
-            .filter(|max| *max > 0)
-            .unwrap_or(1),
-        pending: Vec::new(),
-        bytes: 0,
-        count: 0,
-        reported: Instant::now(),
-    };
-    log_in(&mut mirror.destination, session.timeout)?;
-    let since = line.number("rev");
-    block_on(async {
-        let revision = if since > 0 {
-            since - 1
-        } else {
-            copy_existing(&mut session.client, &mut mirror).await?
+/// Copy keys to the cluster at DESTINATION and keep them up to date
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "make-mirror")]
+pub struct MakeMirrorArgs {
+    #[argh(positional, arg_name = "DESTINATION")]
+    args: Vec<String>,
+    /// mirror only the keys that start with this prefix
+    #[argh(option, arg_name = "TEXT", default = "String::new()")]
+    prefix: String,
+    /// replace --prefix with this prefix in the destination
+    #[argh(option, arg_name = "TEXT", default = "String::new()")]
+    dest_prefix: String,
+    /// strip --prefix from the keys in the destination
+    #[argh(switch)]
+    no_dest_prefix: bool,
+    /// skip the initial copy and mirror the changes from this revision on
+    #[argh(option, arg_name = "N", default = "0")]
+    rev: i64,
+    /// maximum number of operations per destination transaction (default: 128)
+    #[argh(option, arg_name = "N", default = "128")]
+    max_txn_ops: i64,
+    /// exit after the initial copy instead of following changes
+    #[argh(switch)]
+    once: bool,
+    /// PEM file with the CA certificates that verify the destination
+    #[argh(option, arg_name = "TEXT")]
+    dest_cacert: Option<String>,
+    /// PEM file with the client certificate for the destination
+    #[argh(option, arg_name = "TEXT")]
+    dest_cert: Option<String>,
+    /// PEM file with the private key of --dest-cert
+    #[argh(option, arg_name = "TEXT")]
+    dest_key: Option<String>,
+    /// like --insecure-transport, for the destination (default: true)
+    #[argh(option, arg_name = "BOOL", default = "true")]
+    dest_insecure_transport: bool,
+    /// log in to the destination as NAME:PASSWORD, or as NAME with a password prompt
+    #[argh(option, arg_name = "TEXT", default = "String::new()")]
+    dest_user: String,
+    /// password for --dest-user, which is then taken as the name only
+    #[argh(option, arg_name = "TEXT", default = "String::new()")]
+    dest_password: String,
+}
+
+impl Run for MakeMirrorArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [endpoint] = &self.args[..] else {
+            return Err(Exit::bad_args("make-mirror takes one destination argument"));
         };
-        if line.is_on("once") {
-            println_lossy!("{}", mirror.count);
-            return Ok(());
+        if self.no_dest_prefix && !self.dest_prefix.is_empty() {
+            let why =
+                "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
+            return Err(Exit::bad_args(why));
         }
-        follow_changes(&mut session.client, &mut mirror, revision + 1).await
-    })
+        // etcdctl asks for the destination's password first.
+        let credentials = login(&self.dest_user, &self.dest_password, "Destination Password: ")?;
+        let mut session = Session::open(line)?;
+        let prefix = self.prefix.as_str();
+        let new_prefix = match self.dest_prefix.as_str() {
+            _ if self.no_dest_prefix => "",
+            "" => prefix,
+            other => other,
+        };
+        let options = Options {
+            endpoints: vec![Endpoint::parse(endpoint)],
+            tls: tls(
+                line,
+                "dest-",
+                self.dest_cacert.as_deref(),
+                self.dest_cert.as_deref(),
+                self.dest_key.as_deref(),
+            )?,
+            always_tls: !self.dest_insecure_transport,
+            credentials,
+            ..session.client.options().clone()
+        };
+        let mut mirror = Mirror {
+            destination: Client::new(options),
+            prefix: lossless::bytes(prefix),
+            new_prefix: lossless::bytes(new_prefix),
+            max_ops: usize::try_from(self.max_txn_ops).ok().filter(|max| *max > 0).unwrap_or(1),
+            pending: Vec::new(),
+            bytes: 0,
+            count: 0,
+            reported: Instant::now(),
+        };
+        log_in(&mut mirror.destination, session.timeout)?;
+        let since = self.rev;
+        block_on(async {
+            let revision = if since > 0 {
+                since - 1
+            } else {
+                copy_existing(&mut session.client, &mut mirror).await?
+            };
+            if self.once {
+                println_lossy!("{}", mirror.count);
+                return Ok(());
+            }
+            follow_changes(&mut session.client, &mut mirror, revision + 1).await
+        })
+    }
 }
 
 /// Copies all existing keys at a single revision, and returns that revision.

@@ -2,12 +2,15 @@
 //! output formats and exit codes, so that a machine needs only the one binary.
 //!
 //! ```text
-//! commands.rs      the command table and dispatch
-//! command.rs       an entry of that table, and its usage text
+//! commands.rs      the tables of top-level commands
+//! command.rs       an entry of those tables
+//! dispatch.rs      from a command line to a running command
 //! overview.rs      the top-level help
 //! stopped.rs       opens a stopped member
 //! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
+//!
+//! Each command is one argh struct, which implements `frontend::command::Run`.
 //!
 //! `backup.rs`, `close.rs`, `cluster/`, `disk.rs`, `k3s.rs`, `migrate.rs`, `restore.rs`, `status/`
 //! and `verify.rs` are Bramble's own commands. The remaining files implement etcdctl's.
@@ -22,6 +25,7 @@ mod command;
 mod commands;
 mod completion;
 mod disk;
+mod dispatch;
 mod endpoint;
 mod k3s;
 mod kv;
@@ -48,7 +52,7 @@ mod verify;
 mod watch;
 
 use crate::terminal::Exit;
-pub use commands::{brief_help, first_word, is_command, run};
+pub use dispatch::{brief_help, first_word, is_command, run};
 // For the fuzz targets.
 pub use crate::board::machine::environment;
 pub use crate::board::model::k3s::keyring::Keyring;

@@ -1,7 +1,8 @@
 //! The top-level help of `bramble`, which lists the commands in groups.
 
-use super::command::Command;
-use crate::frontend::help::{page, table};
+use argh::CommandInfoWithArgs;
+
+use crate::frontend::help::{command_row, page, table};
 
 /// The groups' headings and commands. The first has the few that the owner of a board needs.
 pub const GROUPS: [(&str, &[&str]); 6] = [
@@ -17,7 +18,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// `bramble --help`, which fits a terminal of 80 by 24 characters.
-pub fn brief(root: &Command) -> String {
+pub fn brief(root: &CommandInfoWithArgs) -> String {
     let [everyday, others @ ..] = GROUPS;
     let others = others.iter().map(|(heading, names)| ((*heading).to_owned(), names.join(", ")));
     format!(
@@ -29,13 +30,12 @@ pub fn brief(root: &Command) -> String {
 }
 
 /// `bramble help`, which describes every command.
-pub fn full(root: &Command) -> String {
-    page("bramble", &[root.arguments], &GROUPS.map(|group| describe(root, group)))
+pub fn full(root: &CommandInfoWithArgs) -> String {
+    page("bramble", "bramble COMMAND", &GROUPS.map(|group| describe(root, group)))
 }
 
-fn describe(root: &Command, (heading, names): (&str, &[&str])) -> String {
-    let commands = names
-        .iter()
-        .filter_map(|name| root.subcommands().iter().find(|command| command.name == *name));
-    table(heading, commands.map(Command::row))
+fn describe(root: &CommandInfoWithArgs, (heading, names): (&str, &[&str])) -> String {
+    let commands =
+        names.iter().filter_map(|name| root.commands.iter().find(|command| command.name == *name));
+    table(heading, commands.map(|sub| command_row(&sub.command)))
 }

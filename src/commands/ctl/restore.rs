@@ -2,8 +2,8 @@
 
 use super::Exit;
 use crate::board::restore::{self, RestoreArgs, VolumeQuery};
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
-use crate::frontend::native::Run;
 use crate::frontend::saved_state::read_identities;
 use crate::frontend::session::invocation;
 

@@ -1,11 +1,13 @@
 //! `snapshot list`: the scheduled backups in a directory or bucket, as their names describe them.
 
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::backup::{BackupFile, Chain, Destination, Stop, format_time};
 use bramble_core::escape;
 use bramble_core::go::format_bytes;
 use serde::Serialize;
 
 use super::Exit;
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
@@ -25,33 +27,42 @@ const COLUMNS: &[&str] = &[
 /// The number of columns that are shown if no backup has a log.
 const COLUMNS_WITHOUT_LOG: usize = 6;
 
-/// `snapshot list DIR|URL`
-pub fn list(line: &CommandLine) -> Result<(), Exit> {
-    if line.args.len() > 1 {
-        return Err(Exit::bad_args(
-            "snapshot list expects one argument: a directory or an s3:// URL",
-        ));
+/// List the scheduled backups in a directory or S3 bucket
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "list")]
+pub struct ListArgs {
+    #[argh(positional, arg_name = "[DIR|URL]")]
+    args: Vec<String>,
+}
+
+impl Run for ListArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        if self.args.len() > 1 {
+            return Err(Exit::bad_args(
+                "snapshot list expects one argument: a directory or an s3:// URL",
+            ));
+        }
+        let mut out = Output::new(line)?;
+        let destination = destination(self.args.first().map(String::as_str), line)?;
+        let backups = destination.chains()?;
+        let gap = |chain: &Chain| {
+            Some(format!(
+                "the log of {} lacks piece {}, so its later pieces cannot be restored",
+                chain.full.name,
+                chain.missing_piece()?
+            ))
+        };
+        print_warnings(&Vec::from_iter(backups.iter().filter_map(gap)));
+        if backups.is_empty() {
+            eprintln_lossy!("{} has no scheduled backups", escape::text(&destination.to_string()));
+        }
+        match out.format {
+            Format::Simple | Format::Table => listing(&backups).show(&mut out)?,
+            Format::Json => out.line(json(&backups, &destination)),
+            Format::Fields | Format::Protobuf => return Err(out.format.unsupported()),
+        }
+        out.flush()
     }
-    let mut out = Output::new(line)?;
-    let destination = destination(line.args.first().map(String::as_str), line)?;
-    let backups = destination.chains()?;
-    let gap = |chain: &Chain| {
-        Some(format!(
-            "the log of {} lacks piece {}, so its later pieces cannot be restored",
-            chain.full.name,
-            chain.missing_piece()?
-        ))
-    };
-    print_warnings(&Vec::from_iter(backups.iter().filter_map(gap)));
-    if backups.is_empty() {
-        eprintln_lossy!("{} has no scheduled backups", escape::text(&destination.to_string()));
-    }
-    match out.format {
-        Format::Simple | Format::Table => listing(&backups).show(&mut out)?,
-        Format::Json => out.line(json(&backups, &destination)),
-        Format::Fields | Format::Protobuf => return Err(out.format.unsupported()),
-    }
-    out.flush()
 }
 
 #[derive(Serialize)]

@@ -1,24 +1,20 @@
-//! The command lines of Bramble's own commands, on their way from etcdctl's syntax to argh's.
+//! Command lines, on their way from etcdctl's syntax to argh's.
 
 use argh::ArgsInfo as _;
 
-use crate::frontend::flags::CommandLine;
-use crate::frontend::native::normalise;
-use crate::frontend::session;
-use crate::registry::Registry;
+use super::Exit;
+use super::dispatch::{Call, Rejection};
+use crate::frontend::flags::GlobalFlags;
 
-/// Normalises the words after `registry`. Returns argh's arguments and the value of `-w`.
-fn registry(words: &str) -> Result<(String, String), String> {
-    let mut line = CommandLine::new(session::FLAGS);
-    let mut args = Vec::new();
-    normalise(
-        "registry",
-        &Registry::get_args_info(),
-        &mut line,
-        &mut words.split_whitespace(),
-        &mut args,
-    )?;
-    Ok((args.join(" "), line.text("write-out").to_owned()))
+fn read(line: &str) -> Result<Call, Rejection> {
+    Call::read("bramble", &Vec::from_iter(line.split_whitespace().map(str::to_owned)))
+}
+
+/// Normalises the words after `registry`. Returns argh's arguments and the global flags.
+fn registry(words: &str) -> (String, String) {
+    let call = read(&format!("registry {words}")).unwrap();
+    let globals = call.parser.normalised_flags(&GlobalFlags::get_args_info());
+    (call.normalised().join(" "), globals.join(" "))
 }
 
 #[test]
@@ -32,28 +28,47 @@ fn flag_forms_are_normalised() {
     ] {
         assert_eq!(
             registry(words),
-            Ok(("ls --namespace a -- pods".into(), "json".into())),
+            ("ls --namespace a -- pods".into(), "--write-out json".into()),
             "{words}"
         );
     }
-    assert_eq!(registry("diff --values=true -- -1").unwrap().0, "diff --values -- -1");
-    assert_eq!(registry("get pod help").unwrap().0, "get -- pod help");
+    assert_eq!(registry("diff --values=true -- -1").0, "diff --values -- -1");
+    assert_eq!(registry("get pod help").0, "get -- pod help");
 }
 
 #[test]
-fn help_replaces_the_arguments() {
-    for (words, expected) in [
-        ("", "--help"),
-        ("help", "--help"),
-        ("-h top", "top --help"),
-        ("top --help -n a", "top --help"),
+fn flags_of_a_group_precede_its_subcommand() {
+    for line in ["endpoint --cluster hashkv --rev 2", "end hash --rev=2 --cluster"] {
+        assert_eq!(read(line).unwrap().normalised().join(" "), "--cluster hashkv --rev 2 --");
+    }
+}
+
+#[test]
+fn help_replaces_the_command() {
+    for (words, name) in [
+        ("", "registry COMMAND"),
+        ("help", "registry COMMAND"),
+        ("-h top", "registry top"),
+        ("top --help -n a", "registry top"),
     ] {
-        assert_eq!(registry(words).unwrap().0, expected, "{words}");
+        let call = read(&format!("registry {words}")).unwrap();
+        assert!(call.selected().is_none(), "{words}");
+        assert!(call.help().contains(&format!("Usage:\n  bramble {name} ")), "{words}");
     }
 }
 
 #[test]
 fn flags_of_other_subcommands_are_rejected() {
-    assert_eq!(registry("ls --values"), Err("unknown flag: --values".into()));
-    assert_eq!(registry("--limit 1 top"), Err("unknown flag: --limit".into()));
+    for (line, error) in [
+        (
+            "registry ls --values",
+            "unknown flag: --values\nRun `bramble registry ls --help` for usage.",
+        ),
+        (
+            "registry --limit 1 top",
+            "unknown flag: --limit\nRun `bramble registry --help` for usage.",
+        ),
+    ] {
+        assert_eq!(read(line).err(), Some(Rejection::Own(Exit::error(error))));
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::io::{self, BufRead};
 
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::config::lossless;
 use bramble_core::go::quote_bytes;
 use bramble_core::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,34 +12,43 @@ use bramble_core::pb::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 use super::tokenize::{split, unquote};
 use super::{Exit, kv};
-use crate::frontend::flags::{CommandLine, Flag, integer, switch};
+use crate::frontend::command::Run;
+use crate::frontend::flags::CommandLine;
 use crate::frontend::session::Session;
+use crate::frontend::syntax::Parser;
+use crate::frontend::values::{integer, require_no_args};
 
-/// Flags of `txn`.
-pub const FLAGS: &[Flag] = &[Flag {
-    short: Some('i'),
-    ..switch("interactive", "print a prompt before each section of the input")
-}];
+/// Run a transaction read from stdin; use -i to be prompted for its parts
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "txn")]
+pub struct TxnArgs {
+    #[argh(positional, hidden_help)]
+    args: Vec<String>,
+    /// print a prompt before each section of the input
+    #[argh(switch, short = 'i')]
+    interactive: bool,
+}
 
-/// `txn`
-pub fn txn(line: &CommandLine) -> Result<(), Exit> {
-    line.require_no_args("txn command does not accept argument")?;
-    let mut session = Session::open(line)?;
-    let mut prompt = |text: &str| match line.is_on("interactive") {
-        true => {
-            session.out.line(text);
-            session.out.flush()
-        }
-        false => Ok(()),
-    };
-    prompt("compares:")?;
-    let compare = read_section(compare)?;
-    prompt("success requests (get, put, del):")?;
-    let success = read_section(operation)?;
-    prompt("failure requests (get, put, del):")?;
-    let failure = read_section(operation)?;
-    let response = session.call_without_timeout(&TxnRequest { compare, success, failure })?;
-    session.show(&response)
+impl Run for TxnArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        require_no_args(&self.args, "txn command does not accept argument")?;
+        let mut session = Session::open(line)?;
+        let mut prompt = |text: &str| match self.interactive {
+            true => {
+                session.out.line(text);
+                session.out.flush()
+            }
+            false => Ok(()),
+        };
+        prompt("compares:")?;
+        let compare = read_section(compare)?;
+        prompt("success requests (get, put, del):")?;
+        let success = read_section(operation)?;
+        prompt("failure requests (get, put, del):")?;
+        let failure = read_section(operation)?;
+        let response = session.call_without_timeout(&TxnRequest { compare, success, failure })?;
+        session.show(&response)
+    }
 }
 
 /// Parses each line of stdin with `read`, up to an empty line.
@@ -66,19 +76,16 @@ fn operation(text: &str) -> Result<RequestOp, Exit> {
     if words.len() < 2 {
         return Err(Exit::invalid_input(format!("invalid txn compare request: {text}")));
     }
-    let invalid = || Exit::invalid_input(format!("invalid txn request: {text}"));
-    let flags = match &*words[0] {
-        "get" => kv::GET,
-        "put" => kv::PUT,
-        "del" => kv::DEL,
-        _ => return Err(invalid()),
-    };
-    let mut line = CommandLine::new(flags);
-    line.parse_rest(&mut words[1..].iter().map(String::as_str)).map_err(|_| invalid())?;
+    let invalid = |_: String| Exit::invalid_input(format!("invalid txn request: {text}"));
+    let mut parser = Parser::default();
+    let args = &words[1..];
     let request = match &*words[0] {
-        "get" => Request::RequestRange(kv::range_request(&line)?),
-        "put" => Request::RequestPut(kv::put_request(&line)?),
-        _ => Request::RequestDeleteRange(kv::delete_request(&line)?),
+        "get" => Request::RequestRange(kv::range_request(&parser.parse(args).map_err(invalid)?)?),
+        "put" => Request::RequestPut(kv::put_request(&parser.parse(args).map_err(invalid)?)?),
+        "del" => {
+            Request::RequestDeleteRange(kv::delete_request(&parser.parse(args).map_err(invalid)?)?)
+        }
+        _ => return Err(invalid(String::new())),
     };
     Ok(RequestOp { request: Some(request) })
 }

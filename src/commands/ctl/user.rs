@@ -1,6 +1,6 @@
 //! `user add|delete|get|list|passwd|grant-role|revoke-role`
 
-use bramble_core::config::value::Form;
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::pb::authpb::UserAddOptions;
 use bramble_core::pb::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
@@ -8,129 +8,201 @@ use bramble_core::pb::etcdserverpb::{
 };
 
 use super::Exit;
-use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::command::{Run, group};
+use crate::frontend::flags::CommandLine;
 use crate::frontend::format::{Acknowledged, RoleDetails, UserDetails};
 use crate::frontend::password;
 use crate::frontend::session::{Session, call_and_show};
+use crate::frontend::values::{name_argument, require_no_args};
 
-const INTERACTIVE: Flag = flag(
-    "interactive",
-    Form::Bool,
-    "true",
-    "set to false to take the first word on stdin as the password, without a prompt",
-);
-
-/// Flags of `user add`.
-pub const ADD: &[Flag] = &[
-    INTERACTIVE,
-    flag(
-        "new-user-password",
-        Form::Text,
-        "",
-        "the new user's password; NAME may then contain colons",
-    ),
-    switch(
-        "no-password",
-        "create a user who can log in only with a client certificate whose common name is NAME",
-    ),
-];
-/// Flags of `user get`.
-pub const GET: &[Flag] = &[switch("detail", "show the permissions of each role")];
-/// Flags of `user passwd`.
-pub const PASSWD: &[Flag] = &[INTERACTIVE];
-
-/// `user add NAME[:PASSWORD]`
-pub fn add(line: &CommandLine) -> Result<(), Exit> {
-    let argument = line.name_argument("user", "add")?;
-    let no_password = line.is_on("no-password");
-    let (name, password) = match (line.text("new-user-password"), argument.split_once(':')) {
-        _ if no_password => (argument, String::new()),
-        ("", Some(("", _))) => return Err(Exit::bad_args("empty user name is not allowed")),
-        ("", Some((name, password))) => (name, password.to_owned()),
-        ("", None) => (argument, password::choose(argument, line.is_on("interactive"))?),
-        (password, _) => (argument, password.to_owned()),
-    };
-    let options = Some(UserAddOptions { no_password });
-    let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserAddRequest {
-        name: name.into(),
-        password,
-        options,
-        ..AuthUserAddRequest::default()
-    })?;
-    session.show(&Acknowledged::new(response.header, format!("User {name} created")))
-}
-
-/// `user delete NAME`
-pub fn delete(line: &CommandLine) -> Result<(), Exit> {
-    let name = line.name_argument("user", "delete")?;
-    let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserDeleteRequest { name: name.into() })?;
-    session.show(&Acknowledged::new(response.header, format!("User {name} deleted")))
-}
-
-/// `user get NAME`
-pub fn get(line: &CommandLine) -> Result<(), Exit> {
-    let name = line.name_argument("user", "get")?;
-    let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserGetRequest { name: name.into() })?;
-    if !line.is_on("detail") {
-        return session.show(&UserDetails(name, response));
+group! {
+    /// Manage users, their passwords and their roles
+    #[argh(subcommand, name = "user")]
+    struct UserArgs {
+        Add(AddArgs),
+        Delete(DeleteArgs),
+        Get(GetArgs),
+        List(ListArgs),
+        Passwd(PasswdArgs),
+        GrantRole(GrantRoleArgs),
+        RevokeRole(RevokeRoleArgs),
     }
-    session.out.line(format_args!("User: {name}"));
-    for role in &response.roles {
-        session.out.line("");
-        let details = session.call(&AuthRoleGetRequest { role: role.clone() })?;
-        session.show(&RoleDetails(role, details))?;
+}
+
+/// Create a user; asks for the password if none is given
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "add")]
+struct AddArgs {
+    #[argh(positional, arg_name = "NAME[:PASSWORD]")]
+    args: Vec<String>,
+    /// set to false to take the first word on stdin as the password, without a prompt (default:
+    /// true)
+    #[argh(option, arg_name = "BOOL", default = "true")]
+    interactive: bool,
+    /// the new user's password; NAME may then contain colons
+    #[argh(option, arg_name = "TEXT", default = "String::new()")]
+    new_user_password: String,
+    /// create a user who can log in only with a client certificate whose common name is NAME
+    #[argh(switch)]
+    no_password: bool,
+}
+
+impl Run for AddArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let argument = name_argument(&self.args, "user", "add")?;
+        let no_password = self.no_password;
+        let (name, password) = match (self.new_user_password.as_str(), argument.split_once(':')) {
+            _ if no_password => (argument, String::new()),
+            ("", Some(("", _))) => return Err(Exit::bad_args("empty user name is not allowed")),
+            ("", Some((name, password))) => (name, password.to_owned()),
+            ("", None) => (argument, password::choose(argument, self.interactive)?),
+            (password, _) => (argument, password.to_owned()),
+        };
+        let options = Some(UserAddOptions { no_password });
+        let mut session = Session::open(line)?;
+        let response = session.call(&AuthUserAddRequest {
+            name: name.into(),
+            password,
+            options,
+            ..AuthUserAddRequest::default()
+        })?;
+        session.show(&Acknowledged::new(response.header, format!("User {name} created")))
     }
-    session.out.flush()
 }
 
-/// `user list`
-pub fn list(line: &CommandLine) -> Result<(), Exit> {
-    line.require_no_args("user list command requires no arguments")?;
-    call_and_show(line, &AuthUserListRequest {})
+/// Delete a user
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "delete")]
+struct DeleteArgs {
+    #[argh(positional, arg_name = "NAME")]
+    args: Vec<String>,
 }
 
-/// `user passwd NAME`
-pub fn passwd(line: &CommandLine) -> Result<(), Exit> {
-    let name = line.name_argument("user", "passwd")?;
-    let password = password::choose(name, line.is_on("interactive"))?;
-    let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserChangePasswordRequest {
-        name: name.into(),
-        password,
-        ..Default::default()
-    })?;
-    session.show(&Acknowledged::new(response.header, "Password updated"))
+impl Run for DeleteArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let name = name_argument(&self.args, "user", "delete")?;
+        let mut session = Session::open(line)?;
+        let response = session.call(&AuthUserDeleteRequest { name: name.into() })?;
+        session.show(&Acknowledged::new(response.header, format!("User {name} deleted")))
+    }
 }
 
-/// `user grant-role NAME ROLE`
-pub fn grant_role(line: &CommandLine) -> Result<(), Exit> {
-    let [user, role] = &line.args[..] else {
-        return Err(Exit::bad_args(
-            "user grant command requires user name and role name as its argument",
-        ));
-    };
-    let mut session = Session::open(line)?;
-    let response =
-        session.call(&AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() })?;
-    session
-        .show(&Acknowledged::new(response.header, format!("Role {role} is granted to user {user}")))
+/// Show a user's roles
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "get")]
+struct GetArgs {
+    #[argh(positional, arg_name = "NAME")]
+    args: Vec<String>,
+    /// show the permissions of each role
+    #[argh(switch)]
+    detail: bool,
 }
 
-/// `user revoke-role NAME ROLE`
-pub fn revoke_role(line: &CommandLine) -> Result<(), Exit> {
-    let [user, role] = &line.args[..] else {
-        return Err(Exit::bad_args(
-            "user revoke-role requires user name and role name as its argument",
-        ));
-    };
-    let mut session = Session::open(line)?;
-    let response =
-        session.call(&AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() })?;
-    session.show(&Acknowledged::new(
-        response.header,
-        format!("Role {role} is revoked from user {user}"),
-    ))
+impl Run for GetArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let name = name_argument(&self.args, "user", "get")?;
+        let mut session = Session::open(line)?;
+        let response = session.call(&AuthUserGetRequest { name: name.into() })?;
+        if !self.detail {
+            return session.show(&UserDetails(name, response));
+        }
+        session.out.line(format_args!("User: {name}"));
+        for role in &response.roles {
+            session.out.line("");
+            let details = session.call(&AuthRoleGetRequest { role: role.clone() })?;
+            session.show(&RoleDetails(role, details))?;
+        }
+        session.out.flush()
+    }
+}
+
+/// List the names of all users
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "list")]
+struct ListArgs {
+    #[argh(positional, hidden_help)]
+    args: Vec<String>,
+}
+
+impl Run for ListArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        require_no_args(&self.args, "user list command requires no arguments")?;
+        call_and_show(line, &AuthUserListRequest {})
+    }
+}
+
+/// Change a user's password
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "passwd")]
+struct PasswdArgs {
+    #[argh(positional, arg_name = "NAME")]
+    args: Vec<String>,
+    /// set to false to take the first word on stdin as the password, without a prompt (default:
+    /// true)
+    #[argh(option, arg_name = "BOOL", default = "true")]
+    interactive: bool,
+}
+
+impl Run for PasswdArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let name = name_argument(&self.args, "user", "passwd")?;
+        let password = password::choose(name, self.interactive)?;
+        let mut session = Session::open(line)?;
+        let response = session.call(&AuthUserChangePasswordRequest {
+            name: name.into(),
+            password,
+            ..Default::default()
+        })?;
+        session.show(&Acknowledged::new(response.header, "Password updated"))
+    }
+}
+
+/// Give a role to a user
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "grant-role")]
+struct GrantRoleArgs {
+    #[argh(positional, arg_name = "NAME ROLE")]
+    args: Vec<String>,
+}
+
+impl Run for GrantRoleArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [user, role] = &self.args[..] else {
+            return Err(Exit::bad_args(
+                "user grant command requires user name and role name as its argument",
+            ));
+        };
+        let mut session = Session::open(line)?;
+        let response =
+            session.call(&AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() })?;
+        session.show(&Acknowledged::new(
+            response.header,
+            format!("Role {role} is granted to user {user}"),
+        ))
+    }
+}
+
+/// Take a role from a user
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "revoke-role")]
+struct RevokeRoleArgs {
+    #[argh(positional, arg_name = "NAME ROLE")]
+    args: Vec<String>,
+}
+
+impl Run for RevokeRoleArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [user, role] = &self.args[..] else {
+            return Err(Exit::bad_args(
+                "user revoke-role requires user name and role name as its argument",
+            ));
+        };
+        let mut session = Session::open(line)?;
+        let response =
+            session.call(&AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() })?;
+        session.show(&Acknowledged::new(
+            response.header,
+            format!("Role {role} is revoked from user {user}"),
+        ))
+    }
 }

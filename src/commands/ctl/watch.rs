@@ -5,8 +5,8 @@ use std::io::BufRead;
 use std::process::{Command, ExitStatus};
 use std::thread;
 
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::config::lossless;
-use bramble_core::config::value::Form;
 use bramble_core::go::{quote, quote_bytes};
 use bramble_core::pb::etcdserverpb::WatchCreateRequest;
 use futures_lite::future;
@@ -15,32 +15,17 @@ use smol::channel::{self, Receiver};
 use super::Exit;
 use super::tokenize::split;
 use crate::client::block_on;
-use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::command::Run;
+use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::Session;
+use crate::frontend::syntax::Parser;
 use crate::frontend::watch_stream::{Notification, WatchStream, reason};
 
-/// Flags of `watch`.
-pub const FLAGS: &[Flag] = &[
-    switch("prefix", "watch all keys that start with KEY"),
-    flag(
-        "rev",
-        Form::Number,
-        "0",
-        "replay changes from this revision on; 0 means new changes only",
-    ),
-    switch("prev-kv", "also print the previous key and value"),
-    switch("progress-notify", "periodically print the server's revision while there are no events"),
-    Flag {
-        short: Some('i'),
-        ..switch("interactive", "read `watch KEY` and `progress` commands from stdin")
-    },
-];
-/// Settings that exist only as `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
-pub const VARIABLES: &[Flag] = &[
-    flag("watch-key", Form::Text, "", "the key to watch, instead of an argument"),
-    flag("watch-range-end", Form::Text, "", "the end of the range to watch"),
-];
+/// The key to watch, instead of an argument.
+const KEY_VARIABLE: &str = "ETCDCTL_WATCH_KEY";
+/// The end of the range to watch.
+const END_VARIABLE: &str = "ETCDCTL_WATCH_RANGE_END";
 
 const NO_KEY: &str = "bad number of arguments";
 
@@ -51,41 +36,65 @@ struct Watches {
     commands: Vec<Vec<String>>,
 }
 
-/// `watch [KEY [END]] [-- COMMAND...]`
-pub fn watch(line: &CommandLine) -> Result<(), Exit> {
-    let key = line.text("watch-key");
-    let end = line.text("watch-range-end");
-    if key.is_empty() && !end.is_empty() {
-        let why =
-            format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", quote(end));
-        return Err(Exit::bad_args(why));
-    }
-    if line.is_on("interactive") {
-        return interactive(line);
-    }
-    let request = watch_request(line, line).map_err(Exit::bad_args)?;
-    let mut watches = Watches::open(line)?;
-    watches.add(request)?;
-    while !watches.events.is_empty() {
-        let notification = block_on(watches.events.next(&mut watches.session.client))?;
-        watches.show(&notification)?;
-    }
-    Err(Exit::interrupted("watch is canceled by the server"))
+/// Print changes to keys as they happen, optionally running COMMAND for each
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "watch")]
+pub struct WatchArgs {
+    #[argh(positional, arg_name = "[KEY [END]] [-- COMMAND...]")]
+    args: Vec<String>,
+    /// watch all keys that start with KEY
+    #[argh(switch)]
+    prefix: bool,
+    /// replay changes from this revision on; 0 means new changes only
+    #[argh(option, arg_name = "N", default = "0")]
+    rev: i64,
+    /// also print the previous key and value
+    #[argh(switch)]
+    prev_kv: bool,
+    /// periodically print the server's revision while there are no events
+    #[argh(switch)]
+    progress_notify: bool,
+    /// read `watch KEY` and `progress` commands from stdin
+    #[argh(switch, short = 'i')]
+    interactive: bool,
 }
 
-/// Builds the watch request and the per-event command from `line`. `variables` is the process's own
-/// command line, which holds the environment settings.
+impl Run for WatchArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let key = line.variable(KEY_VARIABLE);
+        let end = line.variable(END_VARIABLE);
+        if key.is_empty() && !end.is_empty() {
+            let why = format!("{KEY_VARIABLE} is empty but got {END_VARIABLE}={}", quote(end));
+            return Err(Exit::bad_args(why));
+        }
+        if self.interactive {
+            return interactive(line);
+        }
+        let request = watch_request(&self, line.before_dashes, line).map_err(Exit::bad_args)?;
+        let mut watches = Watches::open(line)?;
+        watches.add(request)?;
+        while !watches.events.is_empty() {
+            let notification = block_on(watches.events.next(&mut watches.session.client))?;
+            watches.show(&notification)?;
+        }
+        Err(Exit::interrupted("watch is canceled by the server"))
+    }
+}
+
+/// Builds the watch request and the per-event command from `watch`, which has `before_dashes`
+/// positional arguments before `--`. `line` supplies the variables.
 fn watch_request(
+    watch: &WatchArgs,
+    before_dashes: Option<usize>,
     line: &CommandLine,
-    variables: &CommandLine,
 ) -> Result<(WatchCreateRequest, Vec<String>), String> {
-    let before = line.before_dashes.unwrap_or(line.args.len());
-    let mut keys = line.args[..before].to_vec();
-    let command = line.args[before..].to_vec();
-    if line.before_dashes.is_some() && command.is_empty() {
+    let before = before_dashes.unwrap_or(watch.args.len());
+    let mut keys = watch.args[..before].to_vec();
+    let command = watch.args[before..].to_vec();
+    if before_dashes.is_some() && command.is_empty() {
         return Err("bad number of arguments (found separator --, but no commands)".into());
     }
-    let from_env = ["watch-key", "watch-range-end"].map(|name| variables.text(name).to_owned());
+    let from_env = [KEY_VARIABLE, END_VARIABLE].map(|name| line.variable(name).to_owned());
     if !from_env[0].is_empty() {
         if !keys.is_empty() {
             return Err("bad number of arguments (found conflicting environment key)".into());
@@ -94,20 +103,20 @@ fn watch_request(
     }
     let (key, end) = match &keys[..] {
         [] => return Err(NO_KEY.into()),
-        [_, _] if line.is_on("prefix") => {
+        [_, _] if watch.prefix => {
             return Err("`range_end` and `--prefix` are mutually exclusive".into());
         }
         [key, end] => (lossless::bytes(key), lossless::bytes(end)),
-        [key, ..] if line.is_on("prefix") => prefix_range(&lossless::bytes(key)),
+        [key, ..] if watch.prefix => prefix_range(&lossless::bytes(key)),
         [key, ..] => (lossless::bytes(key), Vec::new()),
     };
     let create = WatchCreateRequest {
         // An empty key stands for the smallest possible key.
         key: if key.is_empty() { vec![0] } else { key }.into(),
         range_end: end.into(),
-        start_revision: line.number("rev"),
-        progress_notify: line.is_on("progress-notify"),
-        prev_kv: line.is_on("prev-kv"),
+        start_revision: watch.rev,
+        progress_notify: watch.progress_notify,
+        prev_kv: watch.prev_kv,
         ..WatchCreateRequest::default()
     };
     Ok((create, command))
@@ -188,19 +197,20 @@ impl Watches {
     }
 
     /// Executes one line of interactive input.
-    fn execute(&mut self, text: &str, variables: &CommandLine) -> Result<(), Exit> {
+    fn execute(&mut self, text: &str, line: &CommandLine) -> Result<(), Exit> {
         let words = split(text).map_err(Exit::invalid_input)?;
         match words.first().map(String::as_str) {
             None => eprintln_lossy!("Invalid command: {text} (watch and progress supported)"),
             Some("progress") => self.events.request_progress(&mut self.session.client)?,
-            Some("watch") if words.len() < 2 && variables.text("watch-key").is_empty() => {
+            Some("watch") if words.len() < 2 && line.variable(KEY_VARIABLE).is_empty() => {
                 eprintln_lossy!("Invalid command {text} (command type or key is not provided)");
             }
             Some("watch") => {
-                let mut line = CommandLine::new(FLAGS);
-                line.parse_rest(&mut words[1..].iter().map(String::as_str))
-                    .map_err(Exit::bad_args)?;
-                self.add(watch_request(&line, variables).map_err(Exit::bad_args)?)?;
+                let mut parser = Parser::default();
+                let watch = parser.parse(&words[1..]).map_err(Exit::bad_args)?;
+                self.add(
+                    watch_request(&watch, parser.before_dashes, line).map_err(Exit::bad_args)?,
+                )?;
             }
             Some(_) => eprintln_lossy!("Invalid command {text} (only support watch)"),
         }

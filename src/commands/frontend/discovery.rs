@@ -15,17 +15,15 @@ use crate::terminal::Exit;
 /// The endpoints of a command. As in etcdctl, the records take precedence over `--endpoints`, which
 /// applies if `--insecure-discovery=false` rejects all of them.
 pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
-    let domain = line.text("discovery-srv");
-    if domain.is_empty() {
-        return Ok(line.list("endpoints"));
-    }
-    let is_strict = !line.is_on("insecure-discovery");
+    let flags = &line.flags;
+    let Some(domain) = flags.discovery_domain() else { return Ok(flags.endpoint_list()) };
+    let is_strict = !flags.insecure_discovery;
     let mut urls = Vec::new();
-    for (service, targets) in lookup(domain, line.text("discovery-srv-name"))? {
+    for (service, targets) in lookup(domain, &flags.discovery_srv_name)? {
         if is_strict
             && service.is_tls
-            && line.text("cacert").is_empty()
-            && !line.is_on("insecure-skip-tls-verify")
+            && flags.cacert.as_deref().is_none_or(str::is_empty)
+            && !flags.skips_verification()
         {
             srv::check_within(&targets, domain)
                 .map_err(|why| Exit::error(format!("{why}: set --cacert")))?;
@@ -38,7 +36,7 @@ pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
             }
         }
     }
-    Ok(if urls.is_empty() { line.list("endpoints") } else { urls })
+    Ok(if urls.is_empty() { flags.endpoint_list() } else { urls })
 }
 
 /// The records of each scheme that has some. Fails if neither has.

@@ -1,25 +1,58 @@
-//! The parts of help that all commands share.
+//! Formats argh's description of a command as its help.
 
-use bramble_core::config::value::Form;
+use argh::{CommandInfoWithArgs, Optionality, PositionalInfo};
 use bramble_core::config::wrap;
-use bramble_core::go::quote;
 
-use super::flags::{CommandLine, Flag};
-use super::session;
-use crate::terminal::Exit;
+use super::syntax::{Flag, listed_flags, value_name};
 
-/// Formats a command's help below its description. `sections` come from [`section`] and [`table`].
-pub fn page(program: &str, synopsis: &[&str], sections: &[String]) -> String {
-    let words: String =
-        synopsis.iter().filter(|word| !word.is_empty()).map(|word| format!(" {word}")).collect();
+/// Formats the help of the last command in `path` below its description. `path` starts at the
+/// program, and a group's flags apply to all of its commands.
+pub fn usage(path: &[CommandInfoWithArgs]) -> String {
+    let program = path[0].name;
+    let command = &path[path.len() - 1];
+    let name = full_name(path);
+    let positionals = || command.positionals.iter().filter(|positional| !positional.hidden);
+    let mut synopsis = vec![name.clone()];
+    synopsis.extend(positionals().map(positional_syntax));
+    if !command.commands.is_empty() {
+        synopsis.push("COMMAND".to_owned());
+    }
+    let described = positionals().filter(|positional| !positional.description.is_empty());
+    let examples = command.examples.join("\n").replace("{command_name}", &name);
+    let notes = command.notes.iter().flat_map(|note| note.lines()).flat_map(|line| wrap(line, 2));
+    let exit_codes =
+        command.error_codes.iter().map(|exit| (exit.code.to_string(), exit.description.to_owned()));
+    let sections = [
+        table("Commands", command.commands.iter().map(|sub| command_row(&sub.command))),
+        table("Arguments", described.map(positional_row)),
+        table("Flags", path.iter().flat_map(listed_flags).map(flag_row)),
+        section("Examples", &examples.lines().map(str::to_owned).collect::<Vec<_>>()),
+        section("Notes", &notes.collect::<Vec<_>>()),
+        table("Exit codes", exit_codes),
+    ];
+    page(program, &synopsis.join(" "), &sections)
+}
+
+/// The words that run the last command in `path`, such as `bramble k3s switch`.
+pub fn full_name(path: &[CommandInfoWithArgs]) -> String {
+    Vec::from_iter(path.iter().map(|command| command.name)).join(" ")
+}
+
+/// The paragraph with which a command's help begins.
+pub fn description(command: &CommandInfoWithArgs) -> String {
+    wrap(command.description.trim_end_matches('.'), 0).join("\n")
+}
+
+/// Formats a usage line and `sections`, which come from [`table`].
+pub fn page(program: &str, synopsis: &str, sections: &[String]) -> String {
     format!(
-        "Usage:\n  {program}{words} [flags]\n{}\nRun `{program} options` to list the global flags, such as --endpoints.",
+        "Usage:\n  {synopsis} [flags]\n{}\nRun `{program} options` to list the global flags, such as --endpoints.",
         sections.concat()
     )
 }
 
 /// Formats indented lines under a heading. Without lines, the result is empty.
-pub fn section(heading: &str, lines: &[String]) -> String {
+fn section(heading: &str, lines: &[String]) -> String {
     let body: String = lines.iter().map(|line| format!("  {line}\n")).collect();
     if lines.is_empty() { body } else { format!("\n{heading}:\n{body}") }
 }
@@ -27,7 +60,7 @@ pub fn section(heading: &str, lines: &[String]) -> String {
 /// A term and its description.
 pub type Row = (String, String);
 
-/// Formats a [`section`] of two columns, and wraps the second.
+/// Formats a section of two columns, and wraps the second.
 pub fn table(heading: &str, rows: impl Iterator<Item = Row>) -> String {
     section(heading, &align(&rows.collect::<Vec<_>>()))
 }
@@ -43,75 +76,33 @@ fn align(rows: &[Row]) -> Vec<String> {
     lines
 }
 
-/// `options`
-pub fn global_flags(_: &CommandLine) -> Result<(), Exit> {
-    println_lossy!("Every command accepts these flags, before or after its name.");
-    println_lossy!(
-        "Each can be set in the environment instead: ETCDCTL_WRITE_OUT for --write-out."
-    );
-    println_lossy!("{}", table("Flags", session::FLAGS.iter().map(flag_row)).trim_end());
-    Ok(())
+/// A command's name, and its first sentence without the full stop.
+pub fn command_row(command: &CommandInfoWithArgs) -> Row {
+    let description = command.description.trim_end_matches('.');
+    let summary = description.split_once(". ").map_or(description, |(first, _)| first);
+    (command.name.to_owned(), summary.to_owned())
 }
 
-/// Describes a flag of an etcdctl-compatible command.
-pub fn flag_row(flag: &Flag) -> Row {
-    let value = match flag.form {
-        Form::Bool => "",
-        Form::Number => "N",
-        Form::Duration => "TIME",
-        Form::Text => "TEXT",
-        Form::List => "LIST",
-    };
-    let default = if matches!(flag.default, "" | "0" | "false") {
-        String::new()
-    } else {
-        format!(" (default: {})", flag.default)
-    };
-    (flag_syntax(flag.short, flag.name, value), format!("{}{default}", flag.about))
+/// A flag and its description. The long names of all flags align.
+pub fn flag_row(flag: Flag) -> Row {
+    let short = flag.short.map_or("    ".to_owned(), |short| format!("-{short}, "));
+    let value = value_name(flag).unwrap_or_default().to_uppercase();
+    (format!("{short}{} {value}", flag.long).trim_end().to_owned(), flag.description.to_owned())
 }
 
-/// Formats a flag so that the long names align. `value` is empty for a switch.
-pub fn flag_syntax(short: Option<char>, name: &str, value: &str) -> String {
-    let short = short.map_or("    ".to_owned(), |short| format!("-{short}, "));
-    format!("{short}--{name} {value}").trim_end().to_owned()
+fn positional_row(positional: &PositionalInfo) -> Row {
+    (
+        positional.name.trim_matches(['[', ']', '.']).to_uppercase(),
+        positional.description.to_owned(),
+    )
 }
 
-/// Finds a command by its name or by an unambiguous prefix. Those in `yielding` give way to any
-/// other with that prefix.
-pub fn find_command<'c, T>(
-    commands: &'c [T],
-    name: fn(&T) -> &str,
-    word: &str,
-    yielding: &[&str],
-) -> Option<&'c T> {
-    let mut similar =
-        Vec::from_iter(commands.iter().filter(|command| name(command).starts_with(word)));
-    if similar.len() > 1 {
-        similar.retain(|command| !yielding.contains(&name(command)));
+/// Commands check a list's length themselves, so its `arg_name` has the brackets and dots.
+fn positional_syntax(positional: &PositionalInfo) -> String {
+    // The synopsis of one of etcdctl's commands may have literal words.
+    if positional.description.is_empty() {
+        return positional.name.to_owned();
     }
-    let abbreviated = if similar.len() == 1 { similar.pop() } else { None };
-    commands.iter().find(|command| name(command) == word).or(abbreviated)
-}
-
-/// The error for a `word` that names none of the commands of `group`. It suggests the nearest ones,
-/// or those that it abbreviates.
-pub fn unknown_command<'a>(
-    word: &str,
-    group: &str,
-    commands: impl Iterator<Item = &'a str>,
-) -> String {
-    // Cobra's limit is two edits, which would make any short word resemble `get`, `put` and `del`.
-    let max_edits = if word.len() > 4 { 2 } else { 1 };
-    let is_near = |name: &str| {
-        word.len() <= name.len() + max_edits && strsim::osa_distance(word, name) <= max_edits
-    };
-    let similar: Vec<&str> = commands
-        .filter(|name| is_near(name) || !word.is_empty() && name.starts_with(word))
-        .collect();
-    let error = format!("unknown command {} for {}", quote(word), quote(group));
-    if similar.is_empty() {
-        error
-    } else {
-        format!("{error}. Did you mean `{}`?", similar.join("` or `"))
-    }
+    let name = positional.name.to_uppercase();
+    if positional.optionality == Optionality::Optional { format!("[{name}]") } else { name }
 }

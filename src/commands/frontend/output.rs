@@ -26,7 +26,7 @@ impl Format {
     /// The format that `--write-out` selects.
     pub fn requested(line: &CommandLine) -> Result<Format, Exit> {
         let all = [Format::Simple, Format::Fields, Format::Json, Format::Protobuf, Format::Table];
-        let named = all.into_iter().find(|format| format.name() == line.text("write-out"));
+        let named = all.into_iter().find(|format| format.name() == line.flags.write_out);
         named.ok_or_else(|| Exit::bad_feature("unsupported output format"))
     }
 
@@ -76,7 +76,7 @@ impl Output {
             stdout: BufWriter::with_capacity(BUFFER_BYTES, io::stdout()),
             write_error: None,
             format,
-            hex: line.is_on("hex"),
+            hex: line.flags.hex,
             values_only: false,
         })
     }

@@ -1,38 +1,22 @@
-//! The argument and the flags with which a command names a saved state.
+//! Resolves and opens the saved state that a command names.
 
 use std::path::PathBuf;
 
 use bramble_core::backup::{
-    At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester,
+    Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester,
     RestoreOptions, Restored, Selection, Source, restore, scratch_dir,
 };
-use bramble_core::config::value::Form;
 use bramble_core::config::{Config, lossless};
 use bramble_core::error::Fault;
 use bramble_core::escape;
 
-use super::flags::{CommandLine, Flag, flag};
+use super::flags::CommandLine;
 use super::session::given_endpoints;
 use crate::board::model::backups::readable_destination;
 use crate::board::model::service::Service;
 use crate::board::operation::check_target;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Exit, wrap_for};
-
-pub const AT: Flag = flag(
-    "at",
-    Form::Text,
-    "",
-    "with scheduled backups: the revision, time (14:30) or age (10m) instead of the newest",
-);
-pub const MEMBER: Flag =
-    flag("member", Form::Text, "", "with scheduled backups of several members: whose to use");
-pub const HISTORY: Flag = flag(
-    "history",
-    Form::Number,
-    "0",
-    "with scheduled backups of several stores: the history, as `snapshot list` numbers it",
-);
 
 /// A saved state that has been named, but not read.
 pub struct Named {
@@ -64,17 +48,15 @@ impl Named {
         })
     }
 
-    /// Reads the argument and the flags of `snapshot COMMAND`.
-    pub fn from_line(command: &str, line: &CommandLine) -> Result<Named, Exit> {
-        let given = |flag: Flag| line.is_given(flag.name).then(|| line.text(flag.name));
-        let at = given(AT)
-            .map(str::parse::<At>)
-            .transpose()
-            .map_err(|why| Exit::bad_args(format!("invalid --at: {why}")))?;
-        let history = given(HISTORY).map(|_| line.number(HISTORY.name).cast_unsigned());
-        let selection = Selection { member: given(MEMBER).map(str::to_owned), history, at };
+    /// Resolves the positional arguments of `snapshot COMMAND`.
+    pub fn from_arguments(
+        command: &str,
+        args: &[String],
+        selection: Selection,
+        line: &CommandLine,
+    ) -> Result<Named, Exit> {
         let usage = format!("snapshot {command} requires exactly one argument");
-        match &line.args[..] {
+        match args {
             [place] => Named::new(Some(place), selection, line),
             // In a script for etcdutl, a missing argument is an unset variable, and must not create
             // a store.

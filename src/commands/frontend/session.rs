@@ -1,4 +1,4 @@
-//! The global flags, and the client and output that they configure.
+//! The client and output that the global flags configure.
 //!
 //! These flags, or their variables, select the identity:
 //!
@@ -17,12 +17,12 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use bramble_core::config::value::Form;
 use bramble_core::config::{Tls, TlsVersion, is_board_certificate, lossless};
 
-use super::flags::{CommandLine, Flag, flag, require_utf8, switch};
+use super::flags::CommandLine;
 use super::format::Printable;
 use super::output::{Format, Output};
+use super::values::{require_utf8, split_lists};
 use super::{discovery, password};
 use crate::board::operation::Invocation;
 use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
@@ -32,87 +32,6 @@ use crate::terminal::{Consent, Exit};
 pub(crate) const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
 /// etcdctl's default request size limit, in bytes.
 const DEFAULT_MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
-
-/// The global flags, which every command accepts.
-pub const FLAGS: &[Flag] = &[
-    flag(
-        "endpoints",
-        Form::List,
-        "127.0.0.1:2379",
-        "members to connect to, comma-separated: HOST:PORT, :PORT, or an http, https, unix or unixs URL",
-    ),
-    Flag {
-        short: Some('w'),
-        ..flag(
-            "write-out",
-            Form::Text,
-            "simple",
-            "output format: simple, fields, json, table or protobuf",
-        )
-    },
-    switch("hex", "print keys, values and ids in hexadecimal"),
-    flag(
-        "command-timeout",
-        Form::Duration,
-        "5s",
-        "time limit for a request; long ones, such as defrag, have none unless this is set",
-    ),
-    flag(
-        "dial-timeout",
-        Form::Duration,
-        "2s",
-        "time limit for connecting to one endpoint before trying the next",
-    ),
-    flag(
-        "keepalive-time",
-        Form::Duration,
-        "2s",
-        "ping the server after this much idle time; values below 10s count as 10s",
-    ),
-    flag(
-        "keepalive-timeout",
-        Form::Duration,
-        "6s",
-        "drop the connection if a ping gets no response within this time",
-    ),
-    flag(
-        "max-request-bytes",
-        Form::Number,
-        "0",
-        "largest request to send, in bytes; 0 means 2 MiB",
-    ),
-    flag(
-        "max-recv-bytes",
-        Form::Number,
-        "0",
-        "largest response to accept, in bytes; 0 means 2 GiB",
-    ),
-    flag("cacert", Form::Text, "", "PEM file with the CA certificates that verify the server"),
-    flag("cert", Form::Text, "", "PEM file with the client certificate; requires --key"),
-    flag("key", Form::Text, "", "PEM file with the private key of --cert"),
-    flag(
-        "insecure-transport",
-        Form::Bool,
-        "true",
-        "set to false to use TLS for endpoints without a scheme, even with no PEM files",
-    ),
-    switch("insecure-skip-tls-verify", "accept any server certificate; use only for testing"),
-    flag("user", Form::Text, "", "log in as NAME:PASSWORD, or as NAME with a password prompt"),
-    flag("password", Form::Text, "", "password for --user, which is then taken as the name only"),
-    flag("auth-jwt-token", Form::Text, "", "authenticate with this token instead of --user"),
-    switch("debug", "ignored; accepted for compatibility with etcdctl"),
-    flag(
-        "insecure-discovery",
-        Form::Bool,
-        "true",
-        "set to false to use only the https endpoints of --discovery-srv",
-    ),
-    Flag {
-        short: Some('d'),
-        ..flag("discovery-srv", Form::Text, "", "domain whose DNS SRV records list the endpoints")
-    },
-    flag("discovery-srv-name", Form::Text, "", "suffix of the SRV records' names"),
-];
 
 /// The client and output of one command.
 pub struct Session {
@@ -140,8 +59,8 @@ impl Session {
         Ok(Session {
             out: Output::new(line)?,
             client: Client::new(options(line)?),
-            timeout: line.duration("command-timeout"),
-            is_timeout_given: line.is_given("command-timeout"),
+            timeout: line.flags.request_timeout(),
+            is_timeout_given: line.flags.command_timeout.is_some(),
         })
     }
 
@@ -189,7 +108,7 @@ impl Session {
 
 /// Fails with one line if the client's key is one of this machine's own, which only root can read.
 pub(crate) fn check_key_is_readable(line: &CommandLine) -> Result<(), Exit> {
-    let key = line.text("key");
+    let key = line.flags.key.as_deref().unwrap_or_default();
     let is_denied =
         || File::open(key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if (is_board_certificate(key) || key.starts_with(KUBEADM_PKI)) && is_denied() {
@@ -236,7 +155,7 @@ pub fn show(response: &dyn Printable, out: &mut Output) -> Result<(), Exit> {
 
 /// Whether the user has said where to connect.
 pub(crate) fn names_endpoints(line: &CommandLine) -> bool {
-    line.is_given("endpoints") || !line.text("discovery-srv").is_empty()
+    !line.flags.endpoints.is_empty() || line.flags.discovery_domain().is_some()
 }
 
 /// The shared flags of the command `name`, which changes a board.
@@ -251,54 +170,64 @@ pub(crate) fn invocation(
 
 /// The endpoints that a flag or a variable names.
 pub(crate) fn given_endpoints(line: &CommandLine) -> Vec<String> {
-    if line.is_given("endpoints") { line.list("endpoints") } else { Vec::new() }
+    split_lists(&line.flags.endpoints)
 }
 
 fn options(line: &CommandLine) -> Result<Options, Exit> {
-    let size = |name: &str, default: usize| match line.number(name) {
+    let flags = &line.flags;
+    let size = |name: &str, value: i64, default: usize| match value {
         0 => Ok(default),
         bytes => usize::try_from(bytes)
             .map_err(|_| Exit::bad_args(format!("--{name} is out of range: {bytes}"))),
     };
     Ok(Options {
         endpoints: discovery::endpoints(line)?.iter().map(|text| Endpoint::parse(text)).collect(),
-        tls: tls(line, "")?,
-        always_tls: !line.is_on("insecure-transport"),
+        tls: tls(line, "", flags.cacert.as_deref(), flags.cert.as_deref(), flags.key.as_deref())?,
+        always_tls: flags.insecure_transport == Some(false),
         credentials: credentials(
-            line.text("auth-jwt-token"),
-            line.text("user"),
-            line.text("password"),
+            &flags.auth_jwt_token,
+            flags.user.as_deref().unwrap_or_default(),
+            &flags.password,
         )?,
-        dial_timeout: line.duration("dial-timeout"),
-        keepalive_time: line.duration("keepalive-time"),
-        keepalive_timeout: line.duration("keepalive-timeout"),
-        max_request_bytes: size("max-request-bytes", DEFAULT_MAX_REQUEST_BYTES)?,
-        max_answer_bytes: size("max-recv-bytes", i32::MAX as usize)?,
+        dial_timeout: flags.dial_timeout,
+        keepalive_time: flags.keepalive_time,
+        keepalive_timeout: flags.keepalive_timeout,
+        max_request_bytes: size(
+            "max-request-bytes",
+            flags.max_request_bytes,
+            DEFAULT_MAX_REQUEST_BYTES,
+        )?,
+        max_answer_bytes: size("max-recv-bytes", flags.max_recv_bytes, i32::MAX as usize)?,
     })
 }
 
-/// Builds the TLS settings from the flags `cacert`, `cert` and `key`, each with `prefix` before its
-/// name.
-pub fn tls(line: &CommandLine, prefix: &str) -> Result<Tls, Exit> {
-    let file = |name: &str| match line.text(name) {
-        "" if line.is_given(name) => {
-            Err(Exit::bad_args(format!("empty string is passed to --{name} option")))
+/// Builds the TLS settings from the values of the flags `cacert`, `cert` and `key`, each of which
+/// has `prefix` before its name.
+pub fn tls(
+    line: &CommandLine,
+    prefix: &str,
+    cacert: Option<&str>,
+    cert: Option<&str>,
+    key: Option<&str>,
+) -> Result<Tls, Exit> {
+    let file = |name: &str, value: Option<&str>| match value {
+        Some("") => {
+            Err(Exit::bad_args(format!("empty string is passed to --{prefix}{name} option")))
         }
-        "" => Ok(None),
-        path => Ok(Some(lossless::path(path))),
+        path => Ok(path.map(lossless::path)),
     };
-    let client_cert_file = file(&format!("{prefix}cert"))?;
-    let client_key_file = file(&format!("{prefix}key"))?;
+    let client_cert_file = file("cert", cert)?;
+    let client_key_file = file("key", key)?;
     if client_cert_file.is_some() != client_key_file.is_some() {
         return Err(Exit::bad_args(format!(
             "--{prefix}cert and --{prefix}key must be set together"
         )));
     }
     // `auto_tls` disables verification, because such servers have self-signed certificates.
-    let auto_tls = line.is_on("insecure-skip-tls-verify");
-    let trusted_ca_file = file(&format!("{prefix}cacert"))?.filter(|_| !auto_tls);
+    let auto_tls = line.flags.skips_verification();
+    let trusted_ca_file = file("cacert", cacert)?;
     Ok(Tls {
-        trusted_ca_file,
+        trusted_ca_file: if auto_tls { None } else { trusted_ca_file },
         client_cert_file,
         client_key_file,
         auto_tls,

@@ -9,7 +9,7 @@ use bramble_core::config::units::Interval;
 use bramble_core::config::value::Value;
 
 use super::{View, names};
-use crate::frontend::flags::integer;
+use crate::frontend::values::integer;
 
 /// Inspect the objects that Kubernetes stores, and its writes.
 #[derive(ArgsInfo, FromArgs)]

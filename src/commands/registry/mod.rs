@@ -47,9 +47,9 @@ use bramble_core::backup::{Destination, Identities, Selection};
 
 use crate::board::model::k3s::keyring::Keyring;
 use crate::board::model::k3s::names::{self, Name};
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
-use crate::frontend::native::Run;
 use crate::frontend::output::Output;
 use crate::frontend::saved_state::{Named, print_warnings, read_identities};
 use crate::frontend::session;

@@ -21,7 +21,7 @@ use crate::frontend::saved_state::{destination, print_warnings};
 impl View {
     /// Notes where the keys are. Only the first value that needs them makes the view read them.
     pub(super) fn locate_keys(&self, line: &CommandLine) {
-        self.key_endpoints.set(Some(line.list("endpoints")));
+        self.key_endpoints.set(Some(line.flags.endpoint_list()));
         if self.show_secrets {
             self.locate_carried_keys(line);
         }

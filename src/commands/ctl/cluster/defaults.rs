@@ -6,7 +6,7 @@ use bramble_core::config::LOOPBACK_TLS_DIR;
 
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
 use crate::board::model::service::tuning::{Tuning, has_plain_listener};
-use crate::frontend::flags::CommandLine;
+use crate::frontend::flags::GlobalFlags;
 use crate::frontend::session::KUBEADM_PKI;
 
 const KUBEADM_FILES: [&str; 3] = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
@@ -14,17 +14,11 @@ const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";
 
 /// Makes the client certificate of an installed folder, of a closed store or of kubeadm the
 /// default. It has no effect if a flag or a variable says where or how to connect.
-pub fn use_installed_certificates(line: &mut CommandLine) {
-    let connection_flags = [
-        "endpoints",
-        "discovery-srv",
-        "cacert",
-        "cert",
-        "key",
-        "insecure-transport",
-        "insecure-skip-tls-verify",
-    ];
-    if connection_flags.iter().any(|name| line.is_given(name)) {
+pub fn use_installed_certificates(flags: &mut GlobalFlags) {
+    let says_where = !flags.endpoints.is_empty() || flags.discovery_srv.is_some();
+    let names_files = flags.cacert.is_some() || flags.cert.is_some() || flags.key.is_some();
+    let says_how = flags.insecure_transport.is_some() || flags.insecure_skip_tls_verify.is_some();
+    if says_where || names_files || says_how {
         return;
     }
     let (dir, files) = if Path::new(INSTALLED).join(ROSTER).exists() {
@@ -36,9 +30,7 @@ pub fn use_installed_certificates(line: &mut CommandLine) {
     } else {
         return;
     };
-    for (flag, file) in ["cacert", "cert", "key"].into_iter().zip(files) {
-        line.set_text(flag, format!("{dir}/{file}"));
-    }
+    [flags.cacert, flags.cert, flags.key] = files.map(|file| Some(format!("{dir}/{file}")));
 }
 
 /// The package closes its store also on a node whose stacked etcd has the port.

@@ -4,25 +4,24 @@
 //! the lines that this prints, so an installed script stays correct after an upgrade. Without
 //! candidates the shell completes file names.
 
-use argh::CommandInfoWithArgs;
+use argh::{ArgsInfo, CommandInfoWithArgs, FlagInfo, FlagInfoKind, FromArgs, Optionality};
 use bramble_core::config;
-use bramble_core::config::value::Form;
 use bramble_core::go::quote;
 
 use super::Exit;
-use super::command::{Action, Command};
-use crate::frontend::flags::{CommandLine, Flag, flag, switch};
-use crate::frontend::native::to_flag;
-use crate::frontend::native_help::listed_flags;
-use crate::frontend::session;
+use crate::frontend::flags::GlobalFlags;
+use crate::frontend::syntax::{Flag, listed_flags, value_name};
 
-/// Flags of `completion`.
-pub const FLAGS: &[Flag] = &[flag(
-    "complete",
-    Form::Text,
-    "",
-    "used by the scripts: list the completions of this word after the given arguments",
-)];
+/// Print a script that makes the shell complete commands and flags
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "completion")]
+pub struct CompletionArgs {
+    #[argh(positional, arg_name = "bash|zsh|fish|powershell")]
+    args: Vec<String>,
+    /// used by the scripts: list the completions of this word after the given arguments
+    #[argh(option, arg_name = "TEXT")]
+    complete: Option<String>,
+}
 
 /// Each shell and its script, in which `PROGRAM` stands for the program's name.
 const SCRIPTS: [(&str, &str); 4] = [
@@ -32,70 +31,44 @@ const SCRIPTS: [(&str, &str); 4] = [
     ("powershell", include_str!("script.ps1")),
 ];
 
-/// `completion SHELL`, for the commands below `root`.
-pub fn completion(root: &Command, line: &CommandLine) -> Result<(), Exit> {
-    if line.is_given("complete") {
-        for (candidate, about) in candidates(root, &line.program, &line.args, line.text("complete"))
-        {
+static HELP: FlagInfo = FlagInfo {
+    kind: FlagInfoKind::Switch,
+    optionality: Optionality::Optional,
+    long: "--help",
+    short: None,
+    description: "show the help",
+    hidden: false,
+};
+
+/// `completion SHELL`, for the program `root`.
+pub fn completion(args: &CompletionArgs, root: &CommandInfoWithArgs) -> Result<(), Exit> {
+    if let Some(word) = &args.complete {
+        for (candidate, about) in candidates(root, &args.args, word) {
             println_lossy!("{candidate}\t{about}");
         }
         return Ok(());
     }
-    let [shell] = &line.args[..] else {
-        return Err(Exit::error(format!("accepts 1 arg(s), received {}", line.args.len())));
+    let [shell] = &args.args[..] else {
+        return Err(Exit::error(format!("accepts 1 arg(s), received {}", args.args.len())));
     };
     let Some((_, script)) = SCRIPTS.iter().find(|(name, _)| name == shell) else {
-        let command = format!("{} completion", line.program);
+        let command = format!("{} completion", root.name);
         return Err(Exit::error(format!(
             "invalid argument {} for {}",
             quote(shell),
             quote(&command)
         )));
     };
-    println_lossy!("{}", script.trim_end().replace("PROGRAM", &line.program));
+    println_lossy!("{}", script.trim_end().replace("PROGRAM", root.name));
     Ok(())
-}
-
-/// A command, whether the command table or argh declares it.
-struct Node {
-    name: &'static str,
-    about: &'static str,
-    flags: Vec<Flag>,
-    subcommands: Vec<Node>,
-}
-
-impl Node {
-    fn new(command: &Command) -> Node {
-        let Command { name, about, flags, action, .. } = command;
-        match action {
-            Action::Native(native) => Node { about, ..Node::native(name, &(native.info)()) },
-            _ => Node {
-                name,
-                about,
-                flags: flags.to_vec(),
-                subcommands: command.subcommands().iter().map(Node::new).collect(),
-            },
-        }
-    }
-
-    fn native(name: &'static str, info: &CommandInfoWithArgs) -> Node {
-        let subcommands =
-            info.commands.iter().map(|sub| Node::native(sub.name, &sub.command)).collect();
-        Node {
-            name,
-            about: info.description,
-            flags: listed_flags(info).map(to_flag).collect(),
-            subcommands,
-        }
-    }
 }
 
 /// The position of the cursor in the command tree.
 struct Position<'a> {
-    command: &'a Node,
+    command: &'a CommandInfoWithArgs,
     /// The flags that are valid here.
     flags: Vec<Flag>,
-    /// The name of the flag whose value comes next.
+    /// The long name of the flag whose value comes next.
     value_of: Option<&'static str>,
     /// The number of positional arguments so far.
     arguments: usize,
@@ -103,21 +76,20 @@ struct Position<'a> {
 
 impl<'a> Position<'a> {
     /// The position after `words`.
-    fn after(root: &'a Node, words: &[String]) -> Position<'a> {
-        let flags = [session::FLAGS, &[switch("help", "show the help")]].concat();
+    fn after(root: &'a CommandInfoWithArgs, words: &[String]) -> Position<'a> {
+        let flags = listed_flags(&GlobalFlags::get_args_info()).chain([&HELP]).collect();
         let mut at = Position { command: root, flags, value_of: None, arguments: 0 };
         for word in words {
-            if at.value_of.take().is_some() || (word == "help" && at.command.name.is_empty()) {
+            if at.value_of.take().is_some() || (word == "help" && at.command.name == root.name) {
                 continue;
             }
             if word.starts_with('-') {
                 at.value_of =
-                    at.flag(word).filter(|flag| flag.form != Form::Bool).map(|flag| flag.name);
-            } else if let Some(subcommand) =
-                at.command.subcommands.iter().find(|command| command.name == word)
+                    at.flag(word).filter(|flag| value_name(flag).is_some()).map(|flag| flag.long);
+            } else if let Some(subcommand) = at.command.commands.iter().find(|sub| sub.name == word)
             {
-                at.flags.extend(&subcommand.flags);
-                at.command = subcommand;
+                at.flags.extend(listed_flags(&subcommand.command));
+                at.command = &subcommand.command;
             } else {
                 at.arguments += 1;
             }
@@ -126,21 +98,19 @@ impl<'a> Position<'a> {
     }
 
     /// The flag that `word` names, as `--name` or `-n`.
-    fn flag(&self, word: &str) -> Option<&Flag> {
-        let is_short = |flag: &Flag| flag.short.is_some_and(|short| word == format!("-{short}"));
-        self.flags.iter().find(|flag| word.strip_prefix("--") == Some(flag.name) || is_short(flag))
+    fn flag(&self, word: &str) -> Option<Flag> {
+        let is_short = |flag: Flag| flag.short.is_some_and(|short| word == format!("-{short}"));
+        self.flags.iter().copied().find(|flag| word == flag.long || is_short(flag))
     }
 }
 
 /// The words that can replace `word` after `earlier`, each with a description of one line.
 fn candidates(
-    root: &Command,
-    program: &str,
+    root: &CommandInfoWithArgs,
     earlier: &[String],
     word: &str,
 ) -> Vec<(String, &'static str)> {
-    let root = Node::new(root);
-    let at = Position::after(&root, earlier);
+    let at = Position::after(root, earlier);
     let plain = |prefix: &str, words: &[&str]| {
         words.iter().map(|word| (format!("{prefix}{word}"), "")).collect()
     };
@@ -148,11 +118,11 @@ fn candidates(
         _ if earlier.iter().any(|word| word == "--") => Vec::new(),
         (Some(name), _) => plain("", values(name)),
         (None, Some((name, _))) => {
-            plain(&format!("{name}="), at.flag(name).map_or(&[], |flag| values(flag.name)))
+            plain(&format!("{name}="), at.flag(name).map_or(&[], |flag| values(flag.long)))
         }
         _ if word.starts_with('-') => {
-            let own = at.flags.iter().map(|flag| (format!("--{}", flag.name), flag.about));
-            let is_server = program != "etcdctl" && at.command.name.is_empty();
+            let own = at.flags.iter().map(|flag| (flag.long.to_owned(), describe(flag)));
+            let is_server = root.name != "etcdctl" && at.command.name == root.name;
             own.chain(is_server.then(server_flags).into_iter().flatten()).collect()
         }
         _ => match (at.command.name, at.arguments) {
@@ -160,9 +130,9 @@ fn candidates(
             ("grant-permission", 1) => plain("", &["read", "write", "readwrite"]),
             (_, 0) => at
                 .command
-                .subcommands
+                .commands
                 .iter()
-                .map(|command| (command.name.to_owned(), command.about))
+                .map(|sub| (sub.name.to_owned(), sub.command.description))
                 .collect(),
             _ => Vec::new(),
         },
@@ -173,14 +143,25 @@ fn candidates(
         .collect()
 }
 
+/// The description of a flag. For one of etcdctl's, whose type is in capitals, it omits the
+/// default.
+fn describe(flag: Flag) -> &'static str {
+    match flag.kind {
+        FlagInfoKind::Option { arg_name } if arg_name.starts_with(char::is_uppercase) => {
+            flag.description.split_once(" (default: ").map_or(flag.description, |(about, _)| about)
+        }
+        _ => flag.description,
+    }
+}
+
 /// The values of a flag that accepts only a few.
 fn values(flag: &str) -> &'static [&'static str] {
     match flag {
-        "write-out" => &["simple", "fields", "json", "table", "protobuf"],
-        "load" => &["small", "medium", "large", "xLarge"],
-        "consistency" => &["l", "s"],
-        "order" => &["ASCEND", "DESCEND"],
-        "sort-by" => &["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"],
+        "--write-out" => &["simple", "fields", "json", "table", "protobuf"],
+        "--load" => &["small", "medium", "large", "xLarge"],
+        "--consistency" => &["l", "s"],
+        "--order" => &["ASCEND", "DESCEND"],
+        "--sort-by" => &["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"],
         _ => &[],
     }
 }
@@ -201,10 +182,10 @@ mod tests {
     use crate::ctl::commands::ROOT;
 
     /// The candidates for the last word of `line`.
-    fn complete(program: &str, line: &str) -> String {
+    fn complete(program: &'static str, line: &str) -> String {
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let word = words.pop().unwrap();
-        candidates(&ROOT, program, &words, &word)
+        candidates(&ROOT.describe(program), &words, &word)
             .into_iter()
             .map(|(candidate, _)| candidate)
             .collect::<Vec<_>>()

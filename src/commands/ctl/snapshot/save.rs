@@ -8,47 +8,25 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use argh::{ArgsInfo, FromArgs};
 use bramble_core::backup::{
     self, Attachments, Compression, Encoding, Progress, Recipient, SnapshotWriter, Target, Verifier,
 };
 use bramble_core::config::lossless;
-use bramble_core::config::value::Form;
 use bramble_core::escape;
 use bramble_core::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;
 
-use super::WAL_DIR;
 use crate::client::{Failure, Method, block_on, timeout_after};
 use crate::ctl::Exit;
 use crate::ctl::stopped::{open_member, suggest_salvage};
-use crate::frontend::flags::{CommandLine, Flag, flag};
+use crate::frontend::command::Run;
+use crate::frontend::flags::CommandLine;
 use crate::frontend::saved_state::print_warnings;
 use crate::frontend::session::Session;
+use crate::frontend::values::split_lists;
 use crate::terminal::progress::{with_elapsed, with_progress};
-
-/// Flags of `snapshot save`.
-pub const SAVE: &[Flag] = &[
-    flag(
-        "data-dir",
-        Form::Text,
-        "",
-        "read this data directory or member directory of a stopped member instead of an endpoint",
-    ),
-    WAL_DIR,
-    flag(
-        "recipient",
-        Form::List,
-        "",
-        "encrypt to these age public keys (age1...); name the file *.db.gz.age",
-    ),
-    flag(
-        "include",
-        Form::Text,
-        "",
-        "carry this small file or directory in a gzipped backup; may be repeated",
-    ),
-];
 
 struct Saved {
     /// Whether standard output carries the snapshot, and so must carry nothing else.
@@ -57,34 +35,57 @@ struct Saved {
     version: String,
 }
 
-/// `snapshot save FILE`
-pub fn save(line: &CommandLine) -> Result<(), Exit> {
-    let [name] = &line.args[..] else {
-        return Err(Exit::bad_args("snapshot save expects one argument <filename>"));
-    };
-    let path = lossless::path(name);
-    let recipients = line.list("recipient");
-    // An unset shell variable must not turn encryption off.
-    if line.is_given("recipient") && recipients.is_empty() {
-        return Err(Exit::bad_args("--recipient is empty: give it a public key of age (age1...)"));
+/// Save a snapshot of a running or stopped member
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "save")]
+pub struct SaveArgs {
+    #[argh(positional, arg_name = "FILE")]
+    args: Vec<String>,
+    /// read this data directory or member directory of a stopped member instead of an endpoint
+    #[argh(option, arg_name = "TEXT")]
+    data_dir: Option<String>,
+    /// the member's WAL directory, if it is outside the data directory
+    #[argh(option, arg_name = "TEXT")]
+    wal_dir: Option<String>,
+    /// encrypt to these age public keys (age1...); name the file *.db.gz.age
+    #[argh(option, arg_name = "LIST")]
+    recipient: Vec<String>,
+    /// carry this small file or directory in a gzipped backup; may be repeated
+    #[argh(option, arg_name = "TEXT")]
+    include: Vec<String>,
+}
+
+impl Run for SaveArgs {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let [name] = &self.args[..] else {
+            return Err(Exit::bad_args("snapshot save expects one argument <filename>"));
+        };
+        let path = lossless::path(name);
+        let recipients = split_lists(&self.recipient);
+        // An unset shell variable must not turn encryption off.
+        if !self.recipient.is_empty() && recipients.is_empty() {
+            return Err(Exit::bad_args(
+                "--recipient is empty: give it a public key of age (age1...)",
+            ));
+        }
+        let encoding = encoding_for(&path, &recipients, &self.include)?;
+        let Saved { is_on_stdout, version } = if self.data_dir.is_some() || self.wal_dir.is_some() {
+            save_stopped(&self, &path, &encoding)?
+        } else {
+            let mut session = Session::open(line)?;
+            // etcdctl has one exit code for every failure of the transfer.
+            save_running(line, &mut session, &path, &encoding)
+                .map_err(|exit| Exit::interrupted(exit.text))?
+        };
+        if is_on_stdout {
+            return Ok(());
+        }
+        _ = io::stdout().write_all(&lossless::bytes(&format!("Snapshot saved at {name}\n")));
+        if !version.is_empty() {
+            println_lossy!("Server version {}", escape::text(&version));
+        }
+        Ok(())
     }
-    let encoding = encoding_for(&path, &recipients, &line.texts("include"))?;
-    let Saved { is_on_stdout, version } = if line.is_given("data-dir") || line.is_given("wal-dir") {
-        save_stopped(line, &path, &encoding)?
-    } else {
-        let mut session = Session::open(line)?;
-        // etcdctl has one exit code for every failure of the transfer.
-        save_running(line, &mut session, &path, &encoding)
-            .map_err(|exit| Exit::interrupted(exit.text))?
-    };
-    if is_on_stdout {
-        return Ok(());
-    }
-    _ = io::stdout().write_all(&lossless::bytes(&format!("Snapshot saved at {name}\n")));
-    if !version.is_empty() {
-        println_lossy!("Server version {}", escape::text(&version));
-    }
-    Ok(())
 }
 
 /// The encoding that the name `path` and the values of `--recipient` and `--include` ask for.
@@ -129,10 +130,11 @@ pub fn encoding_for(
     })
 }
 
-fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<Saved, Exit> {
+fn save_stopped(args: &SaveArgs, path: &Path, encoding: &Encoding) -> Result<Saved, Exit> {
     let is_stream = Target::is_stream(path);
     let scratch = if is_stream { std::env::temp_dir() } else { parent(path).to_owned() };
-    let mut member = open_member(line.text("data-dir"), line.text("wal-dir"), &scratch)?;
+    let data_dir = args.data_dir.as_deref().unwrap_or_default();
+    let mut member = open_member(data_dir, args.wal_dir.as_deref().unwrap_or_default(), &scratch)?;
     let target = Target::open(path)?;
     let is_on_stdout = matches!(target, Target::Stdout(_));
     let verified = with_elapsed("Verifying", || member.verify()).map_err(suggest_salvage)?;
@@ -176,7 +178,7 @@ fn save_running(
     let is_on_stdout = matches!(target, Target::Stdout(_));
     let mut file = SnapshotWriter::new(target, path, encoding)?;
     // As in etcdctl, the transfer has no time limit by default.
-    let limit = line.is_given("command-timeout").then_some(session.timeout);
+    let limit = line.flags.command_timeout;
     let downloaded = with_progress(|progress| {
         block_on(timeout_after(limit, download(session, &mut file, progress)))
     });

@@ -10,15 +10,6 @@ use crate::frontend::flags::CommandLine;
 /// The commands in findings that connect to the member. The others act on a board.
 const CLIENT_COMMANDS: [&str; 7] =
     ["alarm", "compaction", "defrag", "endpoint", "member", "registry", "snapshot"];
-const FLAGS: [&str; 7] = [
-    "endpoints",
-    "cacert",
-    "cert",
-    "key",
-    "insecure-transport",
-    "insecure-skip-tls-verify",
-    "user",
-];
 
 /// The flags, each after a space.
 pub struct ConnectionFlags(String);
@@ -30,19 +21,28 @@ impl ConnectionFlags {
             std::env::var_os(format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))).is_some()
         };
         // It also finds the board's own certificate again.
-        let is_default = !line.is_given("endpoints") && is_board_certificate(line.text("key"));
-        let flags = FLAGS
+        let given = &line.flags;
+        if given.endpoints.is_empty() && given.key.as_deref().is_some_and(is_board_certificate) {
+            return ConnectionFlags(String::new());
+        }
+        // The command asks for the password.
+        let user = given.user.as_deref().and_then(|user| user.split(':').next());
+        let values = [
+            ("endpoints", (!given.endpoints.is_empty()).then(|| endpoint.to_owned())),
+            ("cacert", given.cacert.clone()),
+            ("cert", given.cert.clone()),
+            ("key", given.key.clone()),
+            ("insecure-transport", given.insecure_transport.map(|is_on| is_on.to_string())),
+            (
+                "insecure-skip-tls-verify",
+                given.insecure_skip_tls_verify.map(|is_on| is_on.to_string()),
+            ),
+            ("user", user.map(str::to_owned)),
+        ];
+        let flags = values
             .into_iter()
-            .filter(|name| line.is_given(name) && !is_variable(name) && !is_default)
-            .map(|name| {
-                let value = match name {
-                    "endpoints" => endpoint,
-                    // The command asks for the password.
-                    "user" => line.text(name).split(':').next().unwrap_or_default(),
-                    _ => line.text(name),
-                };
-                format!(" --{name}={}", shell_argument(value))
-            });
+            .filter(|(name, _)| !is_variable(name))
+            .filter_map(|(name, value)| Some(format!(" --{name}={}", shell_argument(&value?))));
         ConnectionFlags(flags.collect())
     }
 

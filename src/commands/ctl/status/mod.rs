@@ -20,8 +20,8 @@ use crate::board::model::service::Unit;
 use crate::board::operation::pending;
 use crate::board::report;
 use crate::client::{Failure, block_on, timeout_after};
+use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
-use crate::frontend::native::Run;
 use crate::frontend::output::Format;
 use crate::frontend::session::{Session, check_key_is_readable, names_endpoints};
 use crate::terminal::{LABEL_WIDTH, wrap_for};
@@ -246,7 +246,7 @@ impl PageRequest<'_> {
     /// timeout.
     fn fetch(&self) -> Result<Bytes, Box<Outage>> {
         let timeout = self.session.timeout;
-        let first = if self.line.is_given("command-timeout") {
+        let first = if self.line.flags.command_timeout.is_some() {
             timeout
         } else {
             FIRST_ATTEMPT.min(timeout)
