@@ -97,7 +97,7 @@ pub fn exported(name: &Name, contents: Contents<'_>) -> Result<Value, Exit> {
     let unknown = if has_schema { drop_unknown_fields(&mut object) } else { 0 };
     if unknown > 0 {
         print_warnings(&[format!(
-            "the export omits {unknown} fields of {name} that this release does not know; `get -o yaml` shows them"
+            "the export omits {unknown} fields of {name} that this release does not know; `registry get -o yaml` shows them"
         )]);
     }
     export(&name.resource, &mut object);
