@@ -27,13 +27,13 @@ pub fn findings(service: &Service) -> Vec<Finding> {
 }
 
 pub fn of_store(dir: &Path) -> Option<Finding> {
-    find(dir, "store", &format!("disk {}", shell_word(dir)))
+    find(dir, "store", &format!("sudo bramble disk {}", shell_word(dir)))
 }
 
 pub fn of_backups(destination: &Destination) -> Option<Finding> {
     let Destination::Directory(dir) = destination else { return None };
     let given = if dir.ends_with(SUBDIRECTORY) { parent(dir) } else { dir };
-    find(dir, "backups", &format!("backup {}", shell_word(given)))
+    find(dir, "backups", &format!("sudo bramble backup {}", shell_word(given)))
 }
 
 /// The line for a plan, if k3s's provisioner would close a directory above `dir`.
@@ -48,7 +48,7 @@ pub fn warning(dir: &Path) -> Option<String> {
     ))
 }
 
-/// `repair` has the arguments of the command that gives `dir` back to the service.
+/// `repair` is the command that gives `dir` back to the service.
 fn find(dir: &Path, contents: &str, repair: &str) -> Option<Finding> {
     // systemd keeps its own directories usable, and a share may not respond.
     if [DEFAULT_DATA_DIR, DEFAULT_BACKUP_DIR, "/var/lib/private"]
@@ -72,10 +72,9 @@ fn find(dir: &Path, contents: &str, repair: &str) -> Option<Finding> {
             format!("sudo chown bramble {word}"),
         ),
         Some(_) => ("is closed to the user bramble", format!("sudo chmod o+x {word}")),
-        None if denies(dir, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK) => (
-            "has another owner or mode, as after a chown -R of its disk",
-            format!("sudo bramble {repair}"),
-        ),
+        None if denies(dir, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK) => {
+            ("has another owner or mode, as after a chown -R of its disk", repair.to_owned())
+        }
         None => return None,
     };
     let message = format!("The service cannot write its {contents}, because {word} {cause}.");

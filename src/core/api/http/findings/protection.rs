@@ -15,7 +15,7 @@ const FRESH_REPAIR_SECS: u64 = 24 * 3600;
 /// Time that a backup may take beyond two intervals, which matters only if they are short.
 const BACKUP_GRACE: Duration = Duration::from_secs(5);
 /// The same for the log, which may have to wait for a full backup.
-const LOG_GRACE: Duration = Duration::from_secs(60);
+const LOG_GRACE: Duration = Duration::from_mins(1);
 
 pub fn corruption(health: &Health) -> Vec<Finding> {
     let integrity = &health.integrity;
@@ -57,16 +57,14 @@ pub fn corrupt_alarms(health: &Health) -> Vec<Finding> {
             .map(|member| format!("member {}", member.label())),
     };
     let suspects: Vec<String> = alarms().filter_map(suspect).collect();
-    let (advice, arguments) = match suspects.join(" and ") {
+    let advice = match suspects.join(" and ") {
         _ if alarms().next().is_none() => return Vec::new(),
-        none if none.is_empty() => ("a former member: clear it".to_owned(), "alarm disarm"),
-        names => (
-            format!(
-                "{names}: compare the members' hashes, replace the one that differs, and then clear the alarm"
-            ),
-            "endpoint hashkv --cluster",
+        none if none.is_empty() => "a former member: clear it".to_owned(),
+        names => format!(
+            "{names}: compare the members' hashes, replace the one that differs, and then clear the alarm"
         ),
     };
+    let arguments = if suspects.is_empty() { "alarm disarm" } else { "endpoint hashkv --cluster" };
     let message = format!("Requests fail because of a CORRUPT alarm for {advice}.");
     vec![Finding::new("alarm-corrupt", Critical, message).run(client_command(health, arguments))]
 }
