@@ -130,3 +130,18 @@ impl RestoreArgs {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frontend::syntax::Parser;
+
+    #[test]
+    fn printed_command_parses_to_the_same_arguments() {
+        let line = "sudo bramble restore '/mnt/a b' --identity /a --identity /b --no-files --no-resume \
+                    --member pi1 --history 2 --at 2020-01-15T08:00:00Z";
+        let words = shlex::split(line).unwrap();
+        let args: RestoreArgs = Parser::default().parse(&words[3..]).unwrap();
+        assert_eq!(shlex::split(&args.command()).unwrap(), words);
+    }
+}

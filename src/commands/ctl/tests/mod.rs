@@ -1,5 +1,9 @@
 //! Command lines, on their way from etcdctl's syntax to argh's.
 
+mod advice;
+mod literals;
+mod tokens;
+
 use argh::ArgsInfo as _;
 
 use super::Exit;

@@ -80,3 +80,19 @@ pub fn command(words: &str, view: &View) -> String {
     }
     command
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frontend::syntax::Parser;
+    use crate::registry::Undo;
+
+    #[test]
+    fn printed_command_parses_to_the_same_arguments() {
+        let line = "sudo bramble undo -n shop --since 7 --backup '/mnt/a b' --member pi1 \
+                    --etcd-prefix /k --identity a --identity b --history 2";
+        let words = shlex::split(line).unwrap();
+        let args: Undo = Parser::default().parse(&words[3..]).unwrap();
+        assert_eq!(shlex::split(&since_command("shop", 7, &args.view())).unwrap(), words);
+    }
+}
