@@ -10,7 +10,7 @@
 //! # Events
 //!
 //! - **Nothing has changed:** nothing is sent.
-//! - **Only ephemeral rows (`server/kubernetes.rs`), etcd's leases and the compacted revision have
+//! - **Only ephemeral rows (`server/kubernetes/`), etcd's leases and the compacted revision have
 //!   changed:** they wait for 12 intervals, two minutes or 1 MiB, whichever comes first. In the
 //!   default directory, they [wait for another change](#the-default-directory).
 //! - **The disk is nearly full, and the log exceeds its full backup or cannot be written:** a full
