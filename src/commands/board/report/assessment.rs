@@ -1,0 +1,171 @@
+//! Inspects this board's k3s and its volumes, and gathers the findings about them.
+
+use bramble_core::escape::shell_word;
+use bramble_core::finding::Finding;
+use bramble_core::finding::Severity::Warning;
+use bramble_core::server::K3sReport;
+
+use crate::board::machine::{access, disks};
+use crate::board::model::backups::k3s_copy;
+use crate::board::model::k3s::facts::{K3sFacts, StoreKind};
+use crate::board::model::k3s::handover::{Handover, UNFINISHED};
+use crate::board::model::k3s::installation::{Installation, Role};
+use crate::board::model::k3s::node::{self, NodeRole};
+use crate::board::model::k3s::state::{self, RESTART, RESTORE, State};
+use crate::board::model::k3s::{coverage, elections};
+use crate::board::model::remaining::Remaining;
+use crate::board::model::service::Service;
+use crate::board::model::volumes::{self, Volumes, timer};
+use crate::terminal::{CommandError, Result};
+
+/// The result of an inspection.
+pub struct Assessment {
+    pub report: K3sReport,
+    /// `None` if k3s's settings cannot be interpreted.
+    pub facts: Option<K3sFacts>,
+    pub(super) service: Service,
+}
+
+impl Assessment {
+    /// Inspects k3s, and asks the service about its store. It takes no lock.
+    pub fn take() -> Result<Assessment> {
+        access::check_is_root("only root can read k3s's settings")?;
+        let service = Service::inspect()?;
+        let board = Installation::read().map(|k3s| (K3sFacts::ask(&k3s, &service), k3s));
+        let mut report = board.as_ref().map_or_else(unreadable, |(facts, _)| state::assess(facts));
+        if let Ok((facts, k3s)) = &board
+            && facts.runs_on_store()
+            && facts.carries_settings()
+            && facts.unfinished.is_none()
+            && service.config.backups.is_some()
+        {
+            report.findings.extend(coverage::check(k3s, &service.config.dirs().carried_files()));
+        }
+        if let Ok((facts, k3s)) = &board {
+            if facts.runs_on_store()
+                && let Some(message) = elections::discarded(&k3s.settings, &k3s.drop_in.origin())
+            {
+                report.findings.push(state::finding(K3sReport::ADVICE, &message, RESTART));
+                report.discarded_timings = Some(message);
+            }
+            report.findings.extend(Remaining::Volumes.finding());
+            report.findings.extend(withheld_settings(facts, &service));
+            if State::of(facts) == State::Switched {
+                report.findings.extend(k3s_copy::finding());
+            }
+            if let Ok(volumes) = Volumes::of(k3s, &service) {
+                match volumes::coverage::report(&volumes, &service) {
+                    Ok(coverage) => report.volumes = coverage,
+                    Err(why) if facts.is_serving => report.findings.push(Finding::new(
+                        "volume-backup",
+                        Warning,
+                        format!("Bramble cannot tell which volumes are saved, because it cannot read them from the store: {why}."),
+                    )),
+                    Err(_) => {}
+                }
+                report.findings.extend(timer::check(
+                    report.volumes.as_ref(),
+                    &service,
+                    k3s.role != Role::Absent,
+                ));
+            }
+            if let Some(finding) = unrestored_backup(facts, &service) {
+                // Without an argument, that command would not search the disk.
+                let others = report.findings.iter_mut();
+                for other in others.filter(|other| other.command.as_deref() == Some(RESTORE)) {
+                    other.command.clone_from(&finding.command);
+                }
+                report.findings.insert(0, finding);
+            }
+        }
+        if let Ok(Some(record)) = Handover::read() {
+            report.findings =
+                vec![state::finding("switch-unfinished", UNFINISHED, &record.command_line())];
+        }
+        Ok(Assessment { report, facts: board.ok().map(|(facts, _)| facts), service })
+    }
+
+    /// The report, with a finding if k3s depends on a service that is down.
+    pub fn with_service_state(mut self) -> Assessment {
+        if self
+            .facts
+            .as_ref()
+            .is_some_and(|facts| State::of(facts) == State::Switched && !facts.is_serving)
+        {
+            let message = "k3s is set to use Bramble, which is not running on this board.";
+            self.report
+                .findings
+                .insert(0, state::finding("k3s-datastore", message, "sudo bramble status"));
+        }
+        self
+    }
+
+    /// Whether the status page should mention k3s.
+    pub(super) fn is_of_interest(&self) -> bool {
+        !self.report.findings.is_empty()
+            || self
+                .facts
+                .as_ref()
+                .is_some_and(|facts| !matches!(facts.role, Role::Absent | Role::Kubeadm))
+    }
+}
+
+/// A server's new card that has joined its cluster, but has not got k3s's files.
+fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
+    let (_, board) = service.boards.as_ref()?;
+    let lacks_files =
+        facts.role == Role::Absent && !facts.has_record && facts.tokens.file.is_none();
+    let was_server = || {
+        facts.store.bootstrap_key.is_some()
+            && node::role(service, &board.name, &[]) == Some(NodeRole::Server)
+    };
+    let message = "This board was a k3s server, but its settings are not back, so do not install k3s yet. Delete its Node if it is to be \
+                   no server. Otherwise mount its backup disk, and run this where you keep the directory bramble-cluster, with \
+                   --identity FILE if the backups are encrypted.";
+    (lacks_files && was_server()).then(|| {
+        state::finding(
+            "k3s-datastore",
+            message,
+            &format!("bramble cluster replace {} --ssh", board.name),
+        )
+    })
+}
+
+/// A new card that has a disk with its predecessor's store or backups.
+fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
+    if !(facts.is_serving && facts.store.kind == StoreKind::Empty && service.has_default_backups())
+    {
+        return None;
+    }
+    if let Some(point) = disks::with_store() {
+        let message = "The store is empty, but a disk has one. If this is a new card, adopt that store, which loses nothing.";
+        return Some(state::finding(
+            K3sReport::ADVICE,
+            message,
+            &format!("sudo bramble disk {}", shell_word(&point)),
+        ));
+    }
+    if let Some(dir) = k3s_copy::only_saved_state(service) {
+        let message = "The store is empty, but k3s's server/db has a backup of a cluster. If this is a new card, restore it.";
+        let command = format!("{RESTORE} {}", shell_word(&dir));
+        return Some(state::finding(K3sReport::ADVICE, message, &command));
+    }
+    let (dir, backup) = disks::newest_backup(|_| true).ok()??;
+    let message = format!(
+        "The store is empty, but a disk has backups of {}. If this is a single board's new card, restore them. In a cluster, run \
+         `bramble cluster replace` instead.",
+        backup.member
+    );
+    Some(state::finding(K3sReport::ADVICE, message, &format!("{RESTORE} {}", shell_word(&dir))))
+}
+
+fn unreadable(error: &CommandError) -> K3sReport {
+    let message = format!("Bramble cannot tell which datastore k3s uses, because it {error}.");
+    let findings = vec![Finding::new("k3s-datastore", Warning, message)];
+    K3sReport {
+        state: "unknown".into(),
+        summary: "has settings that cannot be read".into(),
+        findings,
+        ..K3sReport::default()
+    }
+}
