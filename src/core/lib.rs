@@ -53,6 +53,7 @@
 //! | [`time_text`] | Formats dates and elapsed times | |
 //! | [`text_file`] | Decodes a text file, however an editor has saved it | |
 //! | [`json`] | JSON with Go's escaping | |
+//! | [`status`] | The data of the status page | |
 //! | [`finding`] | A problem or an advice in a status | [`escape`] |
 //! | [`unit_status`] | The status text of the systemd unit | |
 //! | [`escape`] | Escapes untrusted text for terminals and logs | |
@@ -93,6 +94,7 @@ pub mod raft;
 mod relay;
 pub mod rpc;
 pub mod server;
+pub mod status;
 #[cfg(test)]
 mod testing;
 pub mod text_file;

@@ -92,13 +92,10 @@ mod wal_progress;
 pub(crate) use availability::PATIENCE;
 pub use handle::{Handle, LeaseTimes, RequestError, Status};
 pub(crate) use handle::{Health, MAX_PEER_RESPONSE_BYTES, MemberHealth};
-pub use health::{
-    CardLoss, InstalledRoster, K3sReport, UNFINISHED_COMMANDS, UnsavedReason, UnsavedVolume,
-    VolumeReport,
-};
 pub(crate) use health::{
     Contact, Exposure, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore,
 };
+pub use health::{InstalledRoster, K3sReport, UNFINISHED_COMMANDS};
 pub(crate) use kubernetes::lease_renewal;
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, decode_object};
 pub use kubernetes::{NODES, is_ephemeral, node_without_status};

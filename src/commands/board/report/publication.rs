@@ -7,7 +7,8 @@
 
 use std::path::Path;
 
-use bramble_core::server::{K3sReport, VolumeReport};
+use bramble_core::server::K3sReport;
+use bramble_core::status::VolumeReport;
 
 use super::assessment::Assessment;
 use crate::board::machine::folder::{self, Readers};

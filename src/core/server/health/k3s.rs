@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::volumes::VolumeReport;
 use crate::finding::{Finding, Severity};
+use crate::status::VolumeReport;
 
 /// The assessment. It holds no secret, and a reboot removes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,7 +15,6 @@ mod sampled;
 mod setup;
 mod syncs;
 mod unfinished;
-mod volumes;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicI32;
@@ -25,6 +24,7 @@ use std::time::Duration;
 use super::repair_log::{History, PowerCut};
 use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
+use crate::status::VolumeReport;
 
 use commits::CommitTracker;
 pub(super) use growth::{Footprint, Growth};
@@ -41,7 +41,6 @@ pub(super) use syncs::RecentSyncs;
 pub(crate) use syncs::SyncCounts;
 pub use unfinished::UNFINISHED_COMMANDS;
 pub(crate) use unfinished::unfinished_commands;
-pub use volumes::{CardLoss, UnsavedReason, UnsavedVolume, VolumeReport};
 
 /// The revision from which status reports the approach of 2^31. An idle Kubernetes takes over a
 /// year for the rest.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bramble_core::server::{CardLoss, UnsavedReason, UnsavedVolume, VolumeReport};
+use bramble_core::status::{CardLoss, UnsavedReason, UnsavedVolume, VolumeReport};
 
 use super::awaited::Awaited;
 use super::claims::{self, Claim};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bramble_core::backup::Placement;
 use bramble_core::error::Fault;
 use bramble_core::host::{Disk as _, OsDisk};
-use bramble_core::server::UnsavedReason;
+use bramble_core::status::UnsavedReason;
 use serde::{Deserialize, Serialize};
 
 use super::awaited::Awaited;

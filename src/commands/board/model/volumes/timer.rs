@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bramble_core::finding::Finding;
 use bramble_core::host::{modified_time, system_time};
-use bramble_core::server::{UnsavedReason, VolumeReport};
+use bramble_core::status::{UnsavedReason, VolumeReport};
 use bramble_core::time_text::span;
 
 use super::repository::Repository;

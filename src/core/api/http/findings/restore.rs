@@ -11,8 +11,8 @@ use crate::backup::UNCONFIRMED;
 use crate::metrics::PlainKeys;
 use crate::pb::peerpb::BackupPlace;
 use crate::plural::counted;
-use crate::server::UnsavedReason;
 use crate::server::{Health, MemberHealth};
+use crate::status::UnsavedReason;
 
 const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 const SEND_AWAY: &str = "send them to a bucket, or to another disk such as one mounted at /mnt/usb";

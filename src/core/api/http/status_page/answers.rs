@@ -5,7 +5,7 @@ use super::{MemberStatus, destination, milliseconds, span};
 use crate::api::http::findings::Verdict::{self, Degraded, Failing, Healthy};
 use crate::finding::{Finding, Severity};
 use crate::go::format_bytes;
-use crate::server::CardLoss;
+use crate::status::CardLoss;
 
 /// If one of these is critical, writes fail.
 const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt memory-limit";
@@ -197,7 +197,8 @@ mod tests {
     use super::super::tests::{member, sample};
     use super::*;
     use crate::api::http::findings::check;
-    use crate::server::{Health, K3sReport, VolumeReport};
+    use crate::server::{Health, K3sReport};
+    use crate::status::VolumeReport;
 
     #[test]
     fn loss_is_not_nothing_while_a_volume_would_be_lost() {

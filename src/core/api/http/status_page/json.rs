@@ -6,7 +6,8 @@ use super::MemberStatus;
 use crate::api::http::findings::Verdict;
 use crate::finding::Finding;
 use crate::metrics::DeferredSpan;
-use crate::server::{Health, VolumeReport};
+use crate::server::Health;
+use crate::status::VolumeReport;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -8,7 +8,7 @@ use super::MemberStatus;
 use super::titles::{is_among, title};
 use crate::finding::Finding;
 use crate::metrics::{BackupStatus, LogStatus};
-use crate::server::VolumeReport;
+use crate::status::VolumeReport;
 
 /// The findings whose texts have only figures, members, and prefixes that the caller may see.
 const PUBLIC_FINDINGS: &str = "no-leader quorum-failing out-of-service member-down member-waiting member-not-started member-failing \
@@ -82,7 +82,8 @@ mod tests {
     use super::super::{html, json, text};
     use super::*;
     use crate::finding::Severity;
-    use crate::server::{K3sReport, UnsavedReason, UnsavedVolume};
+    use crate::server::K3sReport;
+    use crate::status::{UnsavedReason, UnsavedVolume};
 
     const NAME: &str = "/s3cret";
 

@@ -83,7 +83,7 @@ impl VolumeReport {
     }
 
     /// The last report since the boot, if this process may read it.
-    pub(super) fn read() -> Option<VolumeReport> {
+    pub(crate) fn read() -> Option<VolumeReport> {
         serde_json::from_slice(&std::fs::read(VolumeReport::PATH).ok()?).ok()
     }
 }
