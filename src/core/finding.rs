@@ -1,11 +1,14 @@
 //! A problem or an advice, as the status page, `status` and `k3s status` report it.
 
-use std::borrow::Cow;
+mod id;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::escape;
+pub use id::FindingId;
+pub(crate) use id::Visibility;
 
 /// Precedes the command in the text form, which members of every release send to `status`.
 pub const COMMAND_LABEL: &str = "run: ";
@@ -14,7 +17,7 @@ pub const COMMAND_LABEL: &str = "run: ";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Worth knowing. It leaves the member healthy.
+    /// Worth knowing, but the member is healthy.
     Note,
     /// The member serves, but needs attention.
     #[default]
@@ -27,10 +30,9 @@ pub enum Severity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finding {
-    /// A stable name for programs. `docs/status.md` lists them.
-    pub id: Cow<'static, str>,
+    pub id: FindingId,
     pub severity: Severity,
-    /// It may contain text from outside the program.
+    /// The description, which may contain text from outside the program.
     pub message: String,
     /// A shell command that fixes the problem or, if none can, shows its cause.
     pub command: Option<String>,
@@ -47,8 +49,14 @@ impl Severity {
 }
 
 impl Finding {
-    pub fn new(id: &'static str, severity: Severity, message: impl Into<String>) -> Finding {
-        Finding { id: id.into(), severity, message: message.into(), command: None }
+    /// A finding with the default severity of `id`, and without a command.
+    pub fn new(id: FindingId, message: impl Into<String>) -> Finding {
+        Finding { severity: id.default_severity(), id, message: message.into(), command: None }
+    }
+
+    /// Replaces the default severity.
+    pub fn with_severity(self, severity: Severity) -> Finding {
+        Finding { severity, ..self }
     }
 
     /// Adds the command to run next.
@@ -59,6 +67,15 @@ impl Finding {
     /// Whether the finding keeps a member from being healthy.
     pub fn is_problem(&self) -> bool {
         self.severity != Severity::Note
+    }
+
+    /// A few words that name nothing private.
+    pub(crate) fn title(&self) -> &'static str {
+        if self.id == FindingId::PowerCut && self.is_problem() {
+            "A power cut has lost writes"
+        } else {
+            self.id.title()
+        }
     }
 }
 

@@ -5,8 +5,7 @@ use std::path::Path;
 
 use bramble_core::backup::{Destination, SUBDIRECTORY};
 use bramble_core::escape::shell_word;
-use bramble_core::finding::Finding;
-use bramble_core::finding::Severity::Warning;
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::host::{Mount, Owner};
 use bramble_core::pending_file::parent;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
@@ -78,5 +77,5 @@ fn find(dir: &Path, contents: &str, repair: &str) -> Option<Finding> {
         None => return None,
     };
     let message = format!("The service cannot write its {contents}, because {word} {cause}.");
-    Some(Finding::new("access-lost", Warning, message).run(command))
+    Some(Finding::new(FindingId::AccessLost, message).run(command))
 }

@@ -4,8 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bramble_core::finding::Finding;
-use bramble_core::finding::Severity::Warning;
+use bramble_core::finding::{Finding, FindingId};
 
 use super::backups::settings::has_chosen_destination;
 use super::service::Service;
@@ -33,21 +32,21 @@ impl Remaining {
         let detail = self.detail()?;
         let (id, problem, command) = match self {
             Remaining::Backups => (
-                "off-board-backups-ended",
+                FindingId::OffBoardBackupsEnded,
                 format!(
                     "The backups went to {detail}, but now stay on this card: name a disk or a bucket"
                 ),
                 "sudo bramble backup /mnt/usb".into(),
             ),
             Remaining::Volumes => (
-                "volumes-not-restored",
+                FindingId::VolumesNotRestored,
                 "The volumes await their files: restore those from restic's repository".into(),
                 awaited::command(),
             ),
         };
         let message =
             format!("{problem}. To give that up, run `sudo rm {}`.", self.path().display());
-        Some(Finding::new(id, Warning, message).run(command))
+        Some(Finding::new(id, message).run(command))
     }
 
     /// Removes the records of the steps that are done. The caller holds the board's lock.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::data_dir::DataDir;
 use bramble_core::escape::shell_word;
-use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::{Critical, Note};
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::InstalledRoster;
 
 use super::pending::{self, Pending};
@@ -56,13 +56,17 @@ pub fn unused_service() -> Option<Finding> {
         if facts.store.kind == StoreKind::Shared { "bramble k3s leave --ssh" } else { SWITCH };
     let message =
         format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
-    Some(Finding::new("service-stopped", Note, message).run(command.to_owned()))
+    Some(
+        Finding::new(FindingId::ServiceStopped, message)
+            .with_severity(Note)
+            .run(command.to_owned()),
+    )
 }
 
 /// Why a starting member waits in vain for the others.
 pub fn changed_address() -> Option<Finding> {
     let (message, command) = InstalledRoster::read()?.moved()?.advice();
-    Some(Finding::new("address-changed", Critical, message).run(command))
+    Some(Finding::new(FindingId::AddressChanged, message).with_severity(Critical).run(command))
 }
 
 fn missing_mount(dir: &Path) -> Option<Finding> {
@@ -82,7 +86,7 @@ fn missing_mount(dir: &Path) -> Option<Finding> {
          disk\" in the manual.",
         dir.display()
     );
-    Some(Finding::new("mount-missing", Critical, message).run(command))
+    Some(Finding::new(FindingId::MountMissing, message).run(command))
 }
 
 /// The outermost mount point on the path to `dir` that `fstab` lists and `mounts` does not.
@@ -110,7 +114,11 @@ fn awaited_data(dirs: &DataDir) -> Option<Finding> {
         _ => (restore.as_str(), "sudo bramble restore"),
     };
     let message = format!("bramble.service has no store, because it awaits its data: {advice}.");
-    Some(Finding::new("restore-unfinished", Critical, message).run(command.to_owned()))
+    Some(
+        Finding::new(FindingId::RestoreUnfinished, message)
+            .with_severity(Critical)
+            .run(command.to_owned()),
+    )
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use bramble_core::backup::Destination;
 use bramble_core::data_dir::DataDir;
 use bramble_core::escape::shell_word;
-use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::{self, Warning};
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::UNFINISHED_COMMANDS;
 
 use super::admission::{Kind, Progress, Situation};
@@ -34,8 +34,6 @@ use crate::board::model::remaining::Remaining;
 use crate::board::model::service::{Service, Unit};
 use crate::board::report::Assessment;
 use crate::terminal::{CommandError, Result, failure};
-
-const UNDO_UNFINISHED: &str = "undo-unfinished";
 
 /// The commands that leave a note, in the order in which to continue them.
 const NOTED: [Kind; 7] = [
@@ -200,7 +198,7 @@ fn publish_with(others: impl Fn() -> Vec<Finding>) {
             return;
         }
         // The command line of an undo names namespaces and objects.
-        let readers = if findings.iter().any(|finding| finding.id == UNDO_UNFINISHED) {
+        let readers = if findings.iter().any(|finding| finding.id == FindingId::UndoUnfinished) {
             Unit::query().map_or(Readers::Root, |unit| unit.readers())
         } else {
             Readers::Everyone
@@ -223,26 +221,28 @@ impl Pending {
     pub fn finding(&self, severity: Severity) -> Finding {
         let (id, subject) = match self.progress {
             Progress::HandingOver { .. } => {
-                return Finding::new("switch-unfinished", severity, UNFINISHED)
+                return Finding::new(FindingId::SwitchUnfinished, UNFINISHED)
+                    .with_severity(severity)
                     .run(self.line.clone());
             }
-            Progress::Switching { .. } => ("switch-unfinished", "A change of k3s's datastore"),
+            Progress::Switching { .. } => {
+                (FindingId::SwitchUnfinished, "A change of k3s's datastore")
+            }
             Progress::Restoring | Progress::Begun(Kind::Restore) => {
-                ("restore-unfinished", "A restore")
+                (FindingId::RestoreUnfinished, "A restore")
             }
             Progress::Moved | Progress::Begun(Kind::Disk) => {
-                ("move-unfinished", "A move of the store")
+                (FindingId::MoveUnfinished, "A move of the store")
             }
-            Progress::Begun(Kind::Backup) => ("backup-unfinished", "A change of the backups"),
-            Progress::Begun(Kind::Undo) => (UNDO_UNFINISHED, "An undo that restarts k3s"),
-            Progress::Begun(_) => ("cluster-unfinished", "A change of this board's member"),
+            Progress::Begun(Kind::Backup) => {
+                (FindingId::BackupUnfinished, "A change of the backups")
+            }
+            Progress::Begun(Kind::Undo) => (FindingId::UndoUnfinished, "An undo that restarts k3s"),
+            Progress::Begun(_) => (FindingId::ClusterUnfinished, "A change of this board's member"),
         };
-        Finding::new(
-            id,
-            severity,
-            format!("{subject} has not finished: unless it still runs, repeat it."),
-        )
-        .run(self.line.clone())
+        Finding::new(id, format!("{subject} has not finished: unless it still runs, repeat it."))
+            .with_severity(severity)
+            .run(self.line.clone())
     }
 
     /// The report for the status page. Its readers must not learn a bucket's options, or where a

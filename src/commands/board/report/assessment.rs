@@ -1,8 +1,7 @@
 //! Inspects this board's k3s and its volumes, and gathers the findings about them.
 
 use bramble_core::escape::shell_word;
-use bramble_core::finding::Finding;
-use bramble_core::finding::Severity::Warning;
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::K3sReport;
 
 use crate::board::machine::{access, disks};
@@ -45,7 +44,7 @@ impl Assessment {
             if facts.runs_on_store()
                 && let Some(message) = elections::discarded(&k3s.settings, &k3s.drop_in.origin())
             {
-                report.findings.push(state::finding(K3sReport::ADVICE, &message, RESTART));
+                report.findings.push(state::finding(FindingId::K3sAdvice, &message, RESTART));
                 report.discarded_timings = Some(message);
             }
             report.findings.extend(Remaining::Volumes.finding());
@@ -57,8 +56,7 @@ impl Assessment {
                 match volumes::coverage::report(&volumes, &service) {
                     Ok(coverage) => report.volumes = coverage,
                     Err(why) if facts.is_serving => report.findings.push(Finding::new(
-                        "volume-backup",
-                        Warning,
+                        FindingId::VolumeBackup,
                         format!("Bramble cannot tell which volumes are saved, because it cannot read them from the store: {why}."),
                     )),
                     Err(_) => {}
@@ -79,8 +77,11 @@ impl Assessment {
             }
         }
         if let Ok(Some(record)) = Handover::read() {
-            report.findings =
-                vec![state::finding("switch-unfinished", UNFINISHED, &record.command_line())];
+            report.findings = vec![state::finding(
+                FindingId::SwitchUnfinished,
+                UNFINISHED,
+                &record.command_line(),
+            )];
         }
         Ok(Assessment { report, facts: board.ok().map(|(facts, _)| facts), service })
     }
@@ -95,7 +96,7 @@ impl Assessment {
             let message = "k3s is set to use Bramble, which is not running on this board.";
             self.report
                 .findings
-                .insert(0, state::finding("k3s-datastore", message, "sudo bramble status"));
+                .insert(0, state::finding(FindingId::K3sDatastore, message, "sudo bramble status"));
         }
         self
     }
@@ -124,7 +125,7 @@ fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
                    --identity FILE if the backups are encrypted.";
     (lacks_files && was_server()).then(|| {
         state::finding(
-            "k3s-datastore",
+            FindingId::K3sDatastore,
             message,
             &format!("bramble cluster replace {} --ssh", board.name),
         )
@@ -140,7 +141,7 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
     if let Some(point) = disks::with_store() {
         let message = "The store is empty, but a disk has one. If this is a new card, adopt that store, which loses nothing.";
         return Some(state::finding(
-            K3sReport::ADVICE,
+            FindingId::K3sAdvice,
             message,
             &format!("sudo bramble disk {}", shell_word(&point)),
         ));
@@ -148,7 +149,7 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
     if let Some(dir) = k3s_copy::only_saved_state(service) {
         let message = "The store is empty, but k3s's server/db has a backup of a cluster. If this is a new card, restore it.";
         let command = format!("{RESTORE} {}", shell_word(&dir));
-        return Some(state::finding(K3sReport::ADVICE, message, &command));
+        return Some(state::finding(FindingId::K3sAdvice, message, &command));
     }
     let (dir, backup) = disks::newest_backup(|_| true).ok()??;
     let message = format!(
@@ -156,12 +157,12 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
          `bramble cluster replace` instead.",
         backup.member
     );
-    Some(state::finding(K3sReport::ADVICE, message, &format!("{RESTORE} {}", shell_word(&dir))))
+    Some(state::finding(FindingId::K3sAdvice, message, &format!("{RESTORE} {}", shell_word(&dir))))
 }
 
 fn unreadable(error: &CommandError) -> K3sReport {
     let message = format!("Bramble cannot tell which datastore k3s uses, because it {error}.");
-    let findings = vec![Finding::new("k3s-datastore", Warning, message)];
+    let findings = vec![Finding::new(FindingId::K3sDatastore, message)];
     K3sReport {
         state: "unknown".into(),
         summary: "has settings that cannot be read".into(),

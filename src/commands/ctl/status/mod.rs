@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use argh::{ArgsInfo, FromArgs};
 use bramble_core::escape;
-use bramble_core::finding::Finding;
+use bramble_core::finding::{Finding, FindingId};
 use bytes::Bytes;
 
 use super::Exit;
@@ -26,7 +26,6 @@ use crate::frontend::output::Format;
 use crate::frontend::session::{Session, check_key_is_readable, names_endpoints};
 use crate::terminal::{LABEL_WIDTH, wrap_for};
 use connection::ConnectionFlags;
-use problem::critical;
 
 /// How long the first request may take. The command then looks for the cause, before it waits for
 /// the rest of its timeout.
@@ -185,7 +184,7 @@ struct Outage {
 
 impl Outage {
     fn problems(self) -> Vec<Finding> {
-        self.diagnosis.into_iter().chain([critical("no-status", self.error, None)]).collect()
+        self.diagnosis.into_iter().chain([Finding::new(FindingId::NoStatus, self.error)]).collect()
     }
 
     fn print(&self) {
@@ -329,23 +328,21 @@ impl PageRequest<'_> {
 fn diagnose_without_service(miss: &Miss) -> Option<Finding> {
     match miss {
         Miss::Refused(_) if Path::new(SYSTEMD_DIR).exists() && Unit::query_any().is_err() => {
-            Some(critical(
-                "service-stopped",
-                "No server runs at the default endpoint, and systemctl does not tell this user why, as happens without D-Bus.",
-                Some("sudo bramble status"),
-            ))
+            let message = "No server runs at the default endpoint, and systemctl does not tell this user why, as happens without D-Bus.";
+            Some(
+                Finding::new(FindingId::ServiceStopped, message)
+                    .run("sudo bramble status".to_owned()),
+            )
         }
-        Miss::Refused(_) => Some(critical(
-            "service-stopped",
+        Miss::Refused(_) => Some(Finding::new(
+            FindingId::ServiceStopped,
             "No server runs at the default endpoint, and systemd has no bramble.service. Start the server, or name it with \
              --endpoints. If it has exited, the last line of its log says why.",
-            None,
         )),
-        Miss::Silent => Some(critical(
-            "service-unresponsive",
+        Miss::Silent => Some(Finding::new(
+            FindingId::ServiceUnresponsive,
             "The server accepts connections, but is starting, hangs, or has too many clients. Its log says which, and so does this command \
              with --endpoints set to its --listen-peer-urls or --listen-metrics-urls.",
-            None,
         )),
         Miss::Unreachable(_) | Miss::BadSettings(..) | Miss::Rejected(_) | Miss::Answered(_) => {
             None

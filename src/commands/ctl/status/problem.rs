@@ -1,14 +1,8 @@
-//! The problems that `status` prints: the findings of a status page, and the reasons why there is
-//! no page.
+//! Extracts the problems that `status --check` prints from a status page.
 
-use bramble_core::finding::{Finding, Severity};
+use bramble_core::finding::{Finding, FindingId};
 use serde::Deserialize as _;
 use serde_json::Value;
-
-/// A reason why there is no page.
-pub fn critical(id: &'static str, message: impl Into<String>, command: Option<&str>) -> Finding {
-    Finding::new(id, Severity::Critical, message).run(command.map(str::to_owned))
-}
 
 /// The problems on a status page in JSON, worst first.
 pub fn on_page(page: &[u8]) -> Vec<Finding> {
@@ -16,7 +10,7 @@ pub fn on_page(page: &[u8]) -> Vec<Finding> {
     match Vec::<Finding>::deserialize(&page["findings"]) {
         Ok(findings) => findings.into_iter().filter(Finding::is_problem).collect(),
         Err(_) => {
-            vec![critical("no-status", "The response is not a status page of Bramble.", None)]
+            vec![Finding::new(FindingId::NoStatus, "The response is not a status page of Bramble.")]
         }
     }
 }

@@ -13,11 +13,10 @@ use std::process::{Command, Stdio};
 
 use bramble_core::config::{DEFAULT_CLIENT_URL, is_board_certificate};
 use bramble_core::escape::shell_argument;
-use bramble_core::finding::Finding;
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::unit_status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG, STARTING_STATUS};
 
 use super::Miss;
-use super::problem::critical;
 use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::model::service::{Unit, UnitState};
 use crate::board::operation::outage;
@@ -92,7 +91,7 @@ fn describe_stop(unit: &Unit, miss: &Miss) -> Finding {
         (None, _) if is_disabled(unit) && Path::new(CLUSTER_DROP_IN).exists() => {
             let message = "bramble.service is turned off. If this board was removed from its cluster, only `bramble cluster add` brings \
                            it back. Otherwise, run `sudo systemctl enable --now bramble`.";
-            critical("service-stopped", message, None)
+            Finding::new(FindingId::ServiceStopped, message)
         }
         (None, _) => stopped("bramble.service is stopped.", "sudo systemctl start bramble"),
     }
@@ -107,20 +106,20 @@ fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding>
                 "bramble.service runs ({}), but does not respond.",
                 unit.property("StatusText")
             );
-            ("service-unresponsive", message, SHOW_LOG.to_owned())
+            (FindingId::ServiceUnresponsive, message, SHOW_LOG.to_owned())
         }
         Miss::BadSettings(_, Some(std::io::ErrorKind::PermissionDenied)) => {
             let message = "bramble.service runs, but this user cannot read the client certificate or its key.";
-            ("client-certificate", message.to_owned(), "sudo bramble status".to_owned())
+            (FindingId::ClientCertificate, message.to_owned(), "sudo bramble status".to_owned())
         }
         Miss::Answered(_) => return None,
         _ if url.starts_with("https:") => return Some(describe_tls(unit, url)),
         _ if !listens_at(unit, endpoint) => {
-            ("service-elsewhere", format!("bramble.service runs at {url}."), status_at(url))
+            (FindingId::ServiceElsewhere, format!("bramble.service runs at {url}."), status_at(url))
         }
         _ => return None,
     };
-    Some(critical(id, message, Some(&command)))
+    Some(Finding::new(id, message).run(command))
 }
 
 /// Only the operator knows where their own certificates are, so there is a command only if it needs
@@ -137,7 +136,7 @@ fn describe_tls(unit: &Unit, url: &str) -> Finding {
         command.or_else(|| is_board_certificate(ca?).then(|| "sudo bramble status".to_owned()));
     let message =
         format!("bramble.service runs, but accepts only {accepted}: {url} needs {flags}.");
-    critical("client-certificate", message, command.as_deref())
+    Finding::new(FindingId::ClientCertificate, message).run(command)
 }
 
 fn status_at(url: &str) -> String {
@@ -200,15 +199,17 @@ fn client_urls(unit: &Unit, name: &str) -> String {
 }
 
 fn stopped(message: &str, command: &str) -> Finding {
-    critical("service-stopped", message, Some(command))
+    Finding::new(FindingId::ServiceStopped, message).run(command.to_owned())
 }
 
 fn starting(detail: &str, command: &str) -> Finding {
-    critical("service-starting", format!("bramble.service is starting: {detail}"), Some(command))
+    Finding::new(FindingId::ServiceStarting, format!("bramble.service is starting: {detail}"))
+        .run(command.to_owned())
 }
 
 fn failing(cause: &str, command: &str) -> Finding {
-    critical("service-failing", format!("bramble.service is failing: {cause}."), Some(command))
+    Finding::new(FindingId::ServiceFailing, format!("bramble.service is failing: {cause}."))
+        .run(command.to_owned())
 }
 
 /// A sentence with the service's last error since the boot. It is empty if this user cannot read

@@ -261,7 +261,7 @@ fn health_checks(health: &Health, text: &mut Text) {
     let mut counts: BTreeMap<[Label<'_>; 2], f64> = BTreeMap::new();
     for finding in &findings {
         *counts
-            .entry([("id", &*finding.id), ("severity", finding.severity.name())])
+            .entry([("id", finding.id.name()), ("severity", finding.severity.name())])
             .or_default() += 1.0;
     }
     let samples = counts.iter().map(|(labels, count)| (&labels[..], *count));

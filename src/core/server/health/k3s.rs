@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, FindingId};
 use crate::status::VolumeReport;
 
 /// The assessment. It holds no secret, and a reboot removes it.
@@ -13,6 +13,7 @@ pub struct K3sReport {
     pub state: String,
     /// The same in a few words.
     pub summary: String,
+    /// The JSON has no severities, so each finding must have the default severity of its id.
     #[serde(serialize_with = "write_findings", deserialize_with = "read_findings")]
     pub findings: Vec<Finding>,
     /// The warning if k3s would drop the elections' timings of a cluster, for that cluster's plan.
@@ -27,14 +28,6 @@ impl K3sReport {
     /// The file, whose name has the version of the format. Every user can read it, so its volumes
     /// have no names.
     pub const PATH: &str = "/run/bramble-k3s-1.json";
-
-    /// The id of the only findings that leave the member healthy.
-    pub const ADVICE: &str = "k3s-advice";
-
-    /// The severity of a finding, which the file leaves out.
-    pub fn severity(id: &str) -> Severity {
-        if id == K3sReport::ADVICE { Severity::Note } else { Severity::Warning }
-    }
 
     /// The last assessment since the boot, unless the board has no k3s. Its volumes have their
     /// names if this process may read those.
@@ -54,7 +47,7 @@ impl K3sReport {
 fn write_findings<S: Serializer>(findings: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
     #[derive(Serialize)]
     struct Fields<'a> {
-        id: &'a str,
+        id: &'a FindingId,
         message: &'a str,
         command: &'a Option<String>,
     }
@@ -69,7 +62,7 @@ fn read_findings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Findi
     let findings = Vec::<Finding>::deserialize(deserializer)?;
     Ok(findings
         .into_iter()
-        .map(|finding| Finding { severity: K3sReport::severity(&finding.id), ..finding })
+        .map(|finding| Finding { severity: finding.id.default_severity(), ..finding })
         .collect())
 }
 
@@ -84,7 +77,15 @@ mod tests {
             r#"{"id":"k3s-token","message":"b","command":"c"}]}"#
         );
         let report: K3sReport = serde_json::from_str(text).unwrap();
-        assert_eq!(report.problem().unwrap().id, "k3s-token");
+        assert_eq!(report.problem().unwrap().id, FindingId::K3sToken);
+        assert_eq!(serde_json::to_string(&report).unwrap(), text);
+    }
+
+    #[test]
+    fn finding_of_another_release_is_a_problem_and_keeps_its_id() {
+        let text = r#"{"state":"s","summary":"s","findings":[{"id":"k3s-later","message":"m","command":null}]}"#;
+        let report: K3sReport = serde_json::from_str(text).unwrap();
+        assert_eq!(report.problem().unwrap().id, FindingId::Unknown("k3s-later".into()));
         assert_eq!(serde_json::to_string(&report).unwrap(), text);
     }
 }

@@ -15,14 +15,13 @@ pub(crate) fn unfinished_commands() -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::Severity;
+    use crate::finding::FindingId;
 
     #[test]
     fn format_1_is_read_and_written() {
         let text =
             r#"[{"id":"restore-unfinished","severity":"warning","message":"m","command":"c"}]"#;
-        let findings =
-            vec![Finding::new("restore-unfinished", Severity::Warning, "m").run("c".to_owned())];
+        let findings = vec![Finding::new(FindingId::RestoreUnfinished, "m").run("c".to_owned())];
         assert_eq!(serde_json::from_str::<Vec<Finding>>(text).unwrap(), findings);
         assert_eq!(serde_json::to_string(&findings).unwrap(), text);
     }

@@ -22,7 +22,7 @@ use bramble_core::backup::{
     SnapshotWriter, Source, Target, Verifier, is_missing, save,
 };
 use bramble_core::error::Fault;
-use bramble_core::finding::Finding;
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::go::format_bytes;
 use bramble_core::host::{free_bytes, system_time};
 use bramble_core::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -205,7 +205,7 @@ fn running_server() -> Option<String> {
 pub fn finding() -> Option<Finding> {
     let cause = folder::read(K3S_COPY_ERROR).ok()?;
     let message = format!("The backup in k3s's server/db cannot be renewed: {cause}.");
-    Some(state::finding("backup-incomplete", message, "sudo bramble backup"))
+    Some(state::finding(FindingId::BackupIncomplete, message, "sudo bramble backup"))
 }
 
 /// Removes the snapshot, once k3s has its own datastore again.

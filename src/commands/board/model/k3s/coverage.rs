@@ -8,17 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use bramble_core::backup::{Attachment, Attachments};
-use bramble_core::finding::Finding;
-use bramble_core::finding::Severity::{Note, Warning};
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::host;
-use bramble_core::server::K3sReport;
 
 use super::files::{CONFIG_DIR, Configuration, ENCRYPTION_KEY, carried_key_path, is_restorable};
 use super::installation::Installation;
 use super::record::{K3sRecord, version_of};
 use super::state::finding;
 
-const INCOMPLETE: &str = "backup-incomplete";
 /// How long a change may take to reach the backups.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
@@ -31,13 +28,13 @@ pub fn check(k3s: &Installation, copy: &Path) -> Option<Finding> {
             "The backups lack {}, which k3s reads: it is unreadable, or beyond their limits.",
             path.display()
         );
-        return Some(Finding::new(INCOMPLETE, Warning, message));
+        return Some(Finding::new(FindingId::BackupIncomplete, message));
     }
     if let Some(what) = outdated(k3s, &configuration.files, copy) {
         let message = format!(
             "The backups lack the current {what}, so k3s might not work on a new card: take a new one."
         );
-        return Some(finding(INCOMPLETE, message, "sudo bramble backup"));
+        return Some(finding(FindingId::BackupIncomplete, message, "sudo bramble backup"));
     }
     let is_put_back = |path: &Path| {
         is_restorable(path, &k3s.settings.server_dir()) || k3s.settings.is_config_file(path)
@@ -47,7 +44,7 @@ pub fn check(k3s: &Installation, copy: &Path) -> Option<Finding> {
     let message = format!(
         "On a new card, you would have to put {path} back yourself: to avoid that, keep it in {CONFIG_DIR}."
     );
-    Some(Finding::new(K3sReport::ADVICE, Note, message))
+    Some(Finding::new(FindingId::K3sAdvice, message))
 }
 
 /// Names something that has changed more than [`GRACE_PERIOD`] ago, and that `copy` does not have.

@@ -1,8 +1,7 @@
 //! The table from the facts about k3s to its state, and from that to the owner's next step. It
 //! performs no I/O.
 
-use bramble_core::finding::Finding;
-use bramble_core::finding::Severity::Note;
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::K3sReport;
 
 use super::datastore::Datastore;
@@ -105,7 +104,7 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
         Some(command) if can_resume(facts) => {
             let message =
                 "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
-            vec![finding("switch-unfinished", message, command.line())]
+            vec![finding(FindingId::SwitchUnfinished, message, command.line())]
         }
         _ if state == State::Switched => {
             [second_server, activity, lost_snapshots, single_endpoint, all_endpoints]
@@ -173,23 +172,23 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
     Some(match state {
         State::Agent if facts.has_server_settings => {
             let message = "The k3s agent exits on the server's settings in config.yaml.d/bramble.yaml: remove them.";
-            finding("k3s-datastore", message, LEAVE)
+            finding(FindingId::K3sDatastore, message, LEAVE)
         }
         State::Agent | State::External if is_expected(facts) && facts.store.api_servers == 0 => {
             let message = format!(
                 "k3s {} now, so nothing uses the cluster in this store: if that is intended, turn Bramble off.",
                 summary(state, facts)
             );
-            finding("k3s-datastore", message, "sudo systemctl disable --now bramble")
+            finding(FindingId::K3sDatastore, message, "sudo systemctl disable --now bramble")
         }
         State::Unmanaged | State::Agent | State::External | State::Switched => return None,
         State::NotSwitched if facts.has_separate_wal => {
-            Finding::new(K3sReport::ADVICE, Note, format!("{SEPARATE_WAL}."))
+            Finding::new(FindingId::K3sAdvice, format!("{SEPARATE_WAL}."))
         }
         State::DataMissing => {
             let message = "k3s has had a cluster, but neither its own datastore nor this store holds it: mount or adopt the disk that \
                            has it, or restore a backup.";
-            finding("k3s-datastore", message, RESTORE)
+            finding(FindingId::K3sDatastore, message, RESTORE)
         }
         State::LockedOut | State::Diverged
             if facts.store.kind == StoreKind::Shared
@@ -199,7 +198,11 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
             let message = "No k3s server uses the cluster in this store any more, as after an uninstall: continue it, or give it up \
                            on all boards with `bramble k3s leave --ssh`.";
             finding(
-                if state == State::LockedOut { "k3s-token" } else { "k3s-datastore" },
+                if state == State::LockedOut {
+                    FindingId::K3sToken
+                } else {
+                    FindingId::K3sDatastore
+                },
                 message,
                 CONTINUE,
             )
@@ -208,13 +211,13 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
         _ if !facts.is_installed() && !is_expected(facts) => return None,
         State::NotSwitched if matches!(facts.datastore, Datastore::Etcd(_)) && facts.is_serving => {
             finding(
-                "k3s-datastore",
+                FindingId::K3sDatastore,
                 "k3s's embedded etcd cannot start while Bramble has its ports: switch, or stop Bramble.",
                 SWITCH,
             )
         }
         State::New | State::NotSwitched => finding(
-            K3sReport::ADVICE,
+            FindingId::K3sAdvice,
             format!(
                 "k3s {}, and Bramble neither serves it nor backs it up.",
                 summary(state, facts)
@@ -226,22 +229,22 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
                 "k3s is set to use {name}, without backups, although this store holds a cluster: choose whether to continue that one \
                  (--continue) or to keep k3s's (--fresh)."
             );
-            finding("k3s-datastore", message, SWITCH)
+            finding(FindingId::K3sDatastore, message, SWITCH)
         }
         State::LockedOut => match token_obstacle(facts.fit()) {
             Some(obstacle) => finding(
-                "k3s-token",
+                FindingId::K3sToken,
                 format!("{obstacle} first, or start afresh with --fresh."),
                 SWITCH,
             ),
             None => {
                 let message = "k3s lacks the token or the CAs of the cluster in this store, as after an uninstall: choose whether to \
                                continue that cluster (--continue) or to start afresh (--fresh).";
-                finding("k3s-token", message, SWITCH)
+                finding(FindingId::K3sToken, message, SWITCH)
             }
         },
         State::Disconnected => finding(
-            "k3s-datastore",
+            FindingId::K3sDatastore,
             "k3s is not connected to its cluster in this store: point it here.",
             SWITCH,
         ),
@@ -259,11 +262,12 @@ fn second_server(facts: &K3sFacts) -> Option<Finding> {
         "k3s holds no leader elections, but {cause} this store, so controllers may work against each other"
     );
     if facts.stops_elections && !facts.is_sole_server() {
-        return Some(finding("k3s-elections", format!("{problem}: turn them on."), SWITCH));
+        return Some(finding(FindingId::K3sElections, format!("{problem}: turn them on."), SWITCH));
     }
     let message =
         format!("{problem}: remove leader-elect=false from its settings, and restart it.");
-    (facts.owner_stops_elections && count > 1).then(|| finding("k3s-elections", message, RESTART))
+    (facts.owner_stops_elections && count > 1)
+        .then(|| finding(FindingId::K3sElections, message, RESTART))
 }
 
 fn activity(facts: &K3sFacts) -> Option<Finding> {
@@ -274,13 +278,13 @@ fn activity(facts: &K3sFacts) -> Option<Finding> {
             Some(not_installed())
         }
         Role::Server(Activity::Stopped) => {
-            Some(finding(K3sReport::ADVICE, "k3s is stopped.", RESTART))
+            Some(finding(FindingId::K3sAdvice, "k3s is stopped.", RESTART))
         }
         Role::Server(Activity::Failing) => {
             let message = format!(
                 "k3s does not become ready. If it calls files newer than the datastore, run `{CONTINUE}`."
             );
-            Some(finding("k3s-failing", message, "sudo journalctl -u k3s -n 50"))
+            Some(finding(FindingId::K3sFailing, message, "sudo journalctl -u k3s -n 50"))
         }
         _ => None,
     }
@@ -291,13 +295,13 @@ fn lost_snapshots(facts: &K3sFacts) -> Option<Finding> {
                    switch` once that place works, or name a bucket or a disk, such as one mounted at /mnt/usb.";
     facts
         .has_lost_snapshot_place
-        .then(|| finding("off-board-backups-ended", message, "sudo bramble backup /mnt/usb"))
+        .then(|| finding(FindingId::OffBoardBackupsEnded, message, "sudo bramble backup /mnt/usb"))
 }
 
 fn single_endpoint(facts: &K3sFacts) -> Option<Finding> {
     let message = "k3s knows only one member, and fails while that one is out of service: list all members in datastore-endpoint, and \
                    restart k3s.";
-    facts.lacks_second_endpoint.then(|| finding(K3sReport::ADVICE, message, RESTART))
+    facts.lacks_second_endpoint.then(|| finding(FindingId::K3sAdvice, message, RESTART))
 }
 
 fn all_endpoints(facts: &K3sFacts) -> Option<Finding> {
@@ -305,18 +309,18 @@ fn all_endpoints(facts: &K3sFacts) -> Option<Finding> {
                    board's member. Run this where you keep the directory bramble-cluster.";
     facts
         .has_all_endpoints
-        .then(|| finding(K3sReport::ADVICE, message, "bramble cluster sync --ssh"))
+        .then(|| finding(FindingId::K3sAdvice, message, "bramble cluster sync --ssh"))
 }
 
 fn not_installed() -> Finding {
     finding(
-        "k3s-datastore",
+        FindingId::K3sDatastore,
         "This store holds a cluster, but k3s is not installed: install it as it was.",
         SHOW_INSTALLER,
     )
 }
 
 /// A finding about k3s.
-pub fn finding(id: &'static str, message: impl Into<String>, command: &str) -> Finding {
-    Finding::new(id, K3sReport::severity(id), message).run(command.to_owned())
+pub fn finding(id: FindingId, message: impl Into<String>, command: &str) -> Finding {
+    Finding::new(id, message).run(command.to_owned())
 }

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use bramble_core::finding::Finding;
+use bramble_core::finding::{Finding, FindingId};
 use bramble_core::host::{modified_time, system_time};
 use bramble_core::status::{UnsavedReason, VolumeReport};
 use bramble_core::time_text::span;
@@ -80,7 +80,8 @@ pub fn resume_run() -> Result<()> {
 /// The warning if volumes lack a current copy, although the owner has chosen a place for backups.
 pub fn check(report: Option<&VolumeReport>, service: &Service, has_k3s: bool) -> Option<Finding> {
     let has = |reason| report.iter().flat_map(|all| &all.unsaved).any(|one| one.reason == reason);
-    let finding = |message, command| Some(state::finding("volume-backup", message, command));
+    let finding =
+        |message, command| Some(state::finding(FindingId::VolumeBackup, message, command));
     let start = format!("sudo systemctl start {UNIT}");
     let repository = Repository::unverified(service);
     match Choice::read() {

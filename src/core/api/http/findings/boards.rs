@@ -6,7 +6,7 @@
 //! members of releases that do not report their revoked keys.
 
 use super::Severity::{Critical, Warning};
-use super::{AT_THE_FOLDERS, Finding, log_command};
+use super::{AT_THE_FOLDERS, Finding, FindingId, log_command};
 use crate::config::CLUSTER_DIR;
 use crate::escape::is_plain_word;
 use crate::server::{Health, MemberHealth};
@@ -17,14 +17,8 @@ pub fn address(health: &Health) -> Vec<Finding> {
     let Some((message, command)) = health.figures.moved.as_ref().map(|moved| moved.advice()) else {
         return Vec::new();
     };
-    vec![
-        Finding::new(
-            "address-changed",
-            if health.leader.is_some() { Warning } else { Critical },
-            message,
-        )
-        .run(command),
-    ]
+    let severity = if health.leader.is_some() { Warning } else { Critical };
+    vec![Finding::new(FindingId::AddressChanged, message).with_severity(severity).run(command)]
 }
 
 pub fn unfinished_commands(health: &Health) -> Vec<Finding> {
@@ -55,8 +49,7 @@ pub fn local_clients(health: &Health) -> Vec<Finding> {
     };
     vec![
         Finding::new(
-            "client-rejected",
-            Warning,
+            FindingId::ClientRejected,
             format!("{problem}, so Kubernetes may be down: {advice}."),
         )
         .run(command),
@@ -81,7 +74,7 @@ pub fn roster(health: &Health) -> Vec<Finding> {
              directory bramble-cluster; after a recovery or a restore, switch on one such board at a time and rejoin it."
         );
         let rejoin = format!("ssh -t {address} sudo bramble cluster rejoin {}", roster.this);
-        Finding::new("board-not-member", Warning, message).run(is_plain_word(&roster.this).then_some(rejoin))
+        Finding::new(FindingId::BoardNotMember, message).run(is_plain_word(&roster.this).then_some(rejoin))
     });
     let unlisted = health
         .members
@@ -92,7 +85,7 @@ pub fn roster(health: &Health) -> Vec<Finding> {
             "Member {} is missing from this board's roster, so renewals and revocations may skip it: {AT_THE_FOLDERS}.",
             member.name
         );
-        Finding::new("member-not-listed", Warning, message).run(SYNC.to_owned())
+        Finding::new(FindingId::MemberNotListed, message).run(SYNC.to_owned())
     });
     absent.chain(unlisted).collect()
 }
@@ -119,7 +112,7 @@ pub fn revocations(health: &Health) -> Vec<Finding> {
             member.label()
         );
         Some(
-            Finding::new("revocation-missed", Warning, message)
+            Finding::new(FindingId::RevocationMissed, message)
                 .run(health.setup.is_managed.then(|| SYNC.to_owned())),
         )
     };

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::Severity::{Critical, Note, Warning};
-use super::{AT_THE_FOLDERS, Finding, client_command, log_command, span};
+use super::Severity::{Critical, Warning};
+use super::{AT_THE_FOLDERS, Finding, FindingId, client_command, log_command, span};
 use crate::error::Verdict;
 use crate::host::MAX_CLOCK_SKEW;
 use crate::plural::counted;
@@ -36,14 +36,14 @@ pub fn leader(health: &Health) -> Vec<Finding> {
     } else {
         "Writes fail because there is no leader, which is normal for a few seconds during an election.".to_owned()
     };
-    vec![Finding::new("no-leader", Critical, message).run(log_command(health))]
+    vec![Finding::new(FindingId::NoLeader, message).run(log_command(health))]
 }
 
 /// A leader keeps its role while the others respond, even if they can store nothing.
 pub fn quorum(health: &Health) -> Vec<Finding> {
     let message = failing_disks(health).or_else(|| stalled_commit(health));
     Vec::from_iter(message.map(|message| {
-        Finding::new("quorum-failing", Critical, message).run(client_command(health, "status"))
+        Finding::new(FindingId::QuorumFailing, message).run(client_command(health, "status"))
     }))
 }
 
@@ -105,7 +105,7 @@ pub fn absence(health: &Health) -> Vec<Finding> {
     };
     let message =
         format!("This member {}, so it {consequence} until it has recovered.", absence.describe());
-    vec![Finding::new("out-of-service", Warning, message)]
+    vec![Finding::new(FindingId::OutOfService, message)]
 }
 
 /// It is only a note, because a slow third board is a sound choice.
@@ -126,7 +126,7 @@ pub fn slow_member(health: &Health) -> Vec<Finding> {
         slowest.contact.mean_sync.as_millis(),
         next.contact.mean_sync.as_secs_f64() * 1000.0
     );
-    vec![Finding::new("member-slow", Note, message)]
+    vec![Finding::new(FindingId::MemberSlow, message)]
 }
 
 pub fn members(health: &Health) -> Vec<Finding> {
@@ -144,7 +144,8 @@ fn waiting(health: &Health, member: &MemberHealth) -> Option<Finding> {
     let is_fork = matches!(report.state, WaitState::Verdict(Verdict::Rival | Verdict::Conflict));
     let message = format!("Member {} {report}: see the status on that board.", member.label());
     Some(
-        Finding::new("member-waiting", if is_fork { Critical } else { Warning }, message)
+        Finding::new(FindingId::MemberWaiting, message)
+            .with_severity(if is_fork { Critical } else { Warning })
             .run(client_command(health, "status")),
     )
 }
@@ -159,7 +160,7 @@ fn unreachable(health: &Health, member: &MemberHealth) -> Finding {
         let message = format!(
             "Member {name} was added but has not started: start it, or remove it if it is not coming."
         );
-        return Finding::new("member-not-started", Warning, message)
+        return Finding::new(FindingId::MemberNotStarted, message)
             .run(may_change.then_some(remove));
     }
     let at_least = if member.contact.has_answered { "" } else { "at least " };
@@ -169,7 +170,7 @@ fn unreachable(health: &Health, member: &MemberHealth) -> Finding {
     );
     let check = "check its power, network, address and service";
     if !may_change {
-        return Finding::new("member-down", Warning, format!("{silence}: {check}."));
+        return Finding::new(FindingId::MemberDown, format!("{silence}: {check}."));
     }
     let (verb, command) = match health.setup.is_managed && is_board_name(&name) {
         true => (AT_THE_FOLDERS, format!("bramble cluster replace {name} --ssh")),
@@ -177,7 +178,7 @@ fn unreachable(health: &Health, member: &MemberHealth) -> Finding {
     };
     let message =
         format!("{silence}{}: {check}. Only if its board or card is dead, {verb}.", margin(health));
-    Finding::new("member-down", Warning, message).run(command)
+    Finding::new(FindingId::MemberDown, message).run(command)
 }
 
 /// This member's own disk has checks of its own.
@@ -193,7 +194,7 @@ fn failing_disk(health: &Health, member: &MemberHealth) -> Option<Finding> {
         member.label(),
         margin(health)
     );
-    Some(Finding::new("member-failing", Warning, message).run(client_command(health, "status")))
+    Some(Finding::new(FindingId::MemberFailing, message).run(client_command(health, "status")))
 }
 
 fn lag(health: &Health, member: &MemberHealth) -> Option<Finding> {
@@ -208,7 +209,7 @@ fn lag(health: &Health, member: &MemberHealth) -> Option<Finding> {
         span(member.contact.lag_time),
         counted(entries, "write")
     );
-    Some(Finding::new("member-lagging", Warning, message).run(client_command(health, "status")))
+    Some(Finding::new(FindingId::MemberLagging, message).run(client_command(health, "status")))
 }
 
 pub fn versions(health: &Health) -> Vec<Finding> {
@@ -228,7 +229,7 @@ pub fn versions(health: &Health) -> Vec<Finding> {
     let message = format!(
         "The members have mixed versions ({versions}): install the newest package on one board at a time."
     );
-    vec![Finding::new("mixed-versions", Warning, message)]
+    vec![Finding::new(FindingId::MixedVersions, message)]
 }
 
 pub fn clocks(health: &Health) -> Vec<Finding> {
@@ -242,7 +243,7 @@ pub fn clocks(health: &Health) -> Vec<Finding> {
             span(skew),
             if least > health.now { "ahead of" } else { "behind" }
         );
-        (skew > MAX_CLOCK_SKEW).then(|| Finding::new("clock-skew", Warning, message))
+        (skew > MAX_CLOCK_SKEW).then(|| Finding::new(FindingId::ClockSkew, message))
     };
     let others = health.members.iter().filter(|member| member.id != health.own);
     others.filter(|member| member.contact.is_reachable()).filter_map(check).collect()
@@ -253,7 +254,7 @@ pub fn size(health: &Health) -> Vec<Finding> {
         return Vec::new();
     }
     let message = "A cluster of two voters stops when either fails: add a third member.";
-    vec![Finding::new("no-fault-tolerance", Note, message)]
+    vec![Finding::new(FindingId::NoFaultTolerance, message)]
 }
 
 /// A clause about the failures that the cluster can still survive.

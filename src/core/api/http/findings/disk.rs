@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
-use super::{Finding, client_command, span};
+use super::{Finding, FindingId, client_command, span};
 use crate::host::Volatility;
 use crate::server::{Health, SyncCounts, VolatileStore};
 
@@ -17,7 +17,7 @@ const SLOW_SYNC_SHARE: u64 = 20;
 const TREND_FACTOR: u32 = 3;
 /// A mean latency below this is good for a card, however low it was before.
 const TREND_MIN_LATENCY: Duration = Duration::from_millis(20);
-/// How long after the start a power cut is a finding. Then it is only history.
+/// How long after the start a power cut is a finding. Later, only the history shows the power cut.
 const RECENT_POWER_CUT: Duration = Duration::from_secs(3600);
 const KERNEL_ERRORS: &str = "sudo dmesg --level=err,warn";
 
@@ -39,14 +39,14 @@ pub fn pending_sync(health: &Health) -> Vec<Finding> {
             "The disk has completed no write for {}, so writes {effect}: {advice}.",
             span(health.sync_pending)
         );
-        Finding::new("sync-pending", severity, message)
+        Finding::new(FindingId::SyncPending, message).with_severity(severity)
     });
     let blocked = health.blocked_for.map(|time| {
         let message = format!(
             "Reading the store's sizes has been blocked for {}, so they are outdated: {advice}.",
             span(time)
         );
-        Finding::new("read-pending", Warning, message)
+        Finding::new(FindingId::ReadPending, message)
     });
     pending
         .into_iter()
@@ -62,7 +62,7 @@ pub fn slow_syncs(health: &Health) -> Vec<Finding> {
             "{slow} of the last {all} syncs took over a second: stop other programs that write to this disk, or look for errors \
              of the card."
         );
-        Finding::new("sync-slow", Warning, message).run(KERNEL_ERRORS.to_owned())
+        Finding::new(FindingId::SyncSlow, message).run(KERNEL_ERRORS.to_owned())
     });
     let trend = health
         .history
@@ -75,7 +75,7 @@ pub fn slow_syncs(health: &Health) -> Vec<Finding> {
             trend.earlier.as_secs_f64() * 1000.0,
             trend.recent.as_millis()
         );
-        Finding::new("sync-trend", Warning, message).run("sudo fstrim --all --verbose".to_owned())
+        Finding::new(FindingId::SyncTrend, message).run("sudo fstrim --all --verbose".to_owned())
     });
     recent.into_iter().chain(trend).collect()
 }
@@ -84,14 +84,14 @@ pub fn slow_syncs(health: &Health) -> Vec<Finding> {
 pub fn volatile_store(health: &Health) -> Vec<Finding> {
     let Some(VolatileStore { dir, kind }) = &health.setup.volatile else { return Vec::new() };
     let id = match kind {
-        Volatility::Memory => "store-in-memory",
-        Volatility::Overlay => "store-on-overlay",
+        Volatility::Memory => FindingId::StoreInMemory,
+        Volatility::Overlay => FindingId::StoreOnOverlay,
     };
     let message = format!(
         "The store in {} is {kind}: save a snapshot, copy it elsewhere, and restore it to a disk.",
         dir.display()
     );
-    vec![Finding::new(id, Warning, message).run(client_command(health, "snapshot save bramble.db"))]
+    vec![Finding::new(id, message).run(client_command(health, "snapshot save bramble.db"))]
 }
 
 /// Skipped revisions are only a precaution, and no evidence of a loss.
@@ -109,5 +109,5 @@ pub fn power_cut(health: &Health) -> Vec<Finding> {
         "This member started {} ago after a power cut or system crash, and {outcome}.",
         span(age)
     );
-    vec![Finding::new("power-cut", severity, message)]
+    vec![Finding::new(FindingId::PowerCut, message).with_severity(severity)]
 }

@@ -1,7 +1,8 @@
 //! The health checks. Their findings feed the status in all its formats, and the metrics.
 //!
 //! A check is a pure function of [`Health`]. It prints a command only if that exists in this
-//! installation and is safe in this state. `docs/status.md` lists the ids, which are stable.
+//! installation and is safe in this state. A new finding needs a row in the table of
+//! [`FindingId`], and one in `docs/status.md`.
 
 mod boards;
 mod cluster;
@@ -17,7 +18,7 @@ mod tests;
 use std::path::Path;
 
 use crate::escape;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, FindingId, Severity};
 use crate::server::Health;
 use crate::time_text::span;
 

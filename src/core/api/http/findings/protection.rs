@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
-use super::{AT_THE_FOLDERS, Finding, backup_command, client_command, log_command, span};
+use super::{
+    AT_THE_FOLDERS, Finding, FindingId, backup_command, client_command, log_command, span,
+};
 use crate::metrics::BackupStatus;
 use crate::net::tls::Expiry;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
@@ -14,18 +16,19 @@ use crate::time_text::rfc3339;
 const FRESH_REPAIR_SECS: u64 = 24 * 3600;
 /// Time that a backup may take beyond two intervals, which matters only if they are short.
 const BACKUP_GRACE: Duration = Duration::from_secs(5);
-/// The same for the log, which may have to wait for a full backup.
+/// Time that the backup log may lag beyond two intervals, as when it waits for a full backup.
 const LOG_GRACE: Duration = Duration::from_mins(1);
 
 pub fn corruption(health: &Health) -> Vec<Finding> {
     let integrity = &health.integrity;
     let unrepaired = |error| {
-        Finding::new("corruption", Critical, format!("This member's data is in doubt: {error}."))
+        Finding::new(FindingId::Corruption, format!("This member's data is in doubt: {error}."))
     };
     let repaired = integrity.warning.as_ref().map(|warning| {
         let is_fresh = health.now.abs_diff(integrity.last_found) < FRESH_REPAIR_SECS;
         let severity = if is_fresh || integrity.recent_repairs > 1 { Warning } else { Note };
-        Finding::new("corruption-repaired", severity, format!("On this member, {warning}."))
+        Finding::new(FindingId::CorruptionRepaired, format!("On this member, {warning}."))
+            .with_severity(severity)
     });
     let incomparable = health.members.iter().filter(|member| integrity.incomparable.contains(&member.id)).map(|member| {
         let message = format!(
@@ -33,7 +36,7 @@ pub fn corruption(health: &Health) -> Vec<Finding> {
              diverged.",
             member.label()
         );
-        Finding::new("hashes-incomparable", Warning, message).run(client_command(health, "endpoint hashkv --cluster"))
+        Finding::new(FindingId::HashesIncomparable, message).run(client_command(health, "endpoint hashkv --cluster"))
     });
     let own = integrity
         .errors
@@ -66,7 +69,7 @@ pub fn corrupt_alarms(health: &Health) -> Vec<Finding> {
     };
     let arguments = if suspects.is_empty() { "alarm disarm" } else { "endpoint hashkv --cluster" };
     let message = format!("Requests fail because of a CORRUPT alarm for {advice}.");
-    vec![Finding::new("alarm-corrupt", Critical, message).run(client_command(health, arguments))]
+    vec![Finding::new(FindingId::AlarmCorrupt, message).run(client_command(health, arguments))]
 }
 
 pub fn scrub(health: &Health) -> Vec<Finding> {
@@ -74,7 +77,7 @@ pub fn scrub(health: &Health) -> Vec<Finding> {
         let message = format!(
             "The last self-test of the stored data could not run, so corruption may go unnoticed until one does: {error}."
         );
-        Finding::new("scrub-failing", Warning, message).run(log_command(health))
+        Finding::new(FindingId::ScrubFailing, message).run(log_command(health))
     };
     health.scrub_error.iter().map(finding).collect()
 }
@@ -88,16 +91,14 @@ pub fn backups(health: &Health) -> Vec<Finding> {
             "set --backup-dir or --backup-url"
         };
         let finding = Finding::new(
-            "backups-off",
-            Note,
+            FindingId::BackupsOff,
             format!("Scheduled backups are off: {advice} if this data matters."),
         );
         return vec![finding.run(command(" /var/lib/bramble-backups"))];
     };
     let failing = backups.error.as_ref().map(|error| {
         Finding::new(
-            "backup-failing",
-            Warning,
+            FindingId::BackupFailing,
             format!("The last scheduled backup failed: {error}."),
         )
         .run(command(""))
@@ -106,15 +107,18 @@ pub fn backups(health: &Health) -> Vec<Finding> {
     let lag = if failing.is_some() { None } else { lagging_log(backups) };
     let old = old_backup(backups).into_iter().chain(lag).map(|finding| finding.run(command("")));
     let incomplete = |warning| {
-        Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."))
+        Finding::new(FindingId::BackupAttention, format!("The backups need attention: {warning}."))
     };
-    let defects = [("backup-volatile", &backups.volatile), ("backup-readable", &backups.readable)];
+    let defects = [
+        (FindingId::BackupVolatile, &backups.volatile),
+        (FindingId::BackupReadable, &backups.readable),
+    ];
     let unfit = defects.into_iter().filter_map(|(id, defect)| {
         let message = format!(
             "The backups are not safe, because {}. The next backup checks that again.",
             defect.as_ref()?
         );
-        Some(Finding::new(id, Warning, message).run(command("")))
+        Some(Finding::new(id, message).run(command("")))
     });
     failing
         .into_iter()
@@ -134,8 +138,7 @@ fn lagging_log(backups: &BackupStatus) -> Option<Finding> {
         .or(is_late.then_some("it waits for its destination, or for a full backup"))?;
     let bound = if backups.is_loss_unknown() { "at least " } else { "" };
     Some(Finding::new(
-        "backup-log-behind",
-        Warning,
+        FindingId::BackupLogBehind,
         format!("The backup log is {bound}{} behind: {cause}.", span(log.lag)),
     ))
 }
@@ -148,7 +151,7 @@ fn old_backup(backups: &BackupStatus) -> Option<Finding> {
         span(backups.age),
         span(backups.interval)
     );
-    is_old.then(|| Finding::new("backup-old", Warning, message))
+    is_old.then(|| Finding::new(FindingId::BackupOld, message))
 }
 
 pub fn certificates(health: &Health) -> Vec<Finding> {
@@ -167,7 +170,8 @@ pub fn certificates(health: &Health) -> Vec<Finding> {
             expiry.file,
             rfc3339(expiry.not_after)
         );
-        Finding::new("certificate-expiry", severity, message)
+        Finding::new(FindingId::CertificateExpiry, message)
+            .with_severity(severity)
             .run(health.setup.is_managed.then(|| "bramble cluster renew --ssh".into()))
     };
     health.certificates.iter().filter(|expiry| expiry.is_near(now)).map(finding).collect()

@@ -5,8 +5,7 @@
 //! a new store cannot report it. `backup-token` means that the newest backup has no file named
 //! `*token` that fits k3s's bootstrap data.
 
-use super::Severity::{Note, Warning};
-use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};
+use super::{AT_THE_FOLDERS, Finding, FindingId, backup_command, client_command};
 use crate::backup::UNCONFIRMED;
 use crate::metrics::PlainKeys;
 use crate::pb::peerpb::BackupPlace;
@@ -38,7 +37,7 @@ pub fn token(health: &Health) -> Vec<Finding> {
         false => format!("set --backup-include={TOKEN}, and keep that file current"),
     };
     let message = format!("The newest backup {problem}, so k3s could not start from it: {advice}.");
-    vec![Finding::new("backup-token", Warning, message).run(backup_command(health, ""))]
+    vec![Finding::new(FindingId::BackupToken, message).run(backup_command(health, ""))]
 }
 
 /// `backup-lacks-keys` then has the cause and the remedy.
@@ -65,7 +64,7 @@ pub fn ca(health: &Health) -> Vec<Finding> {
                    kubeconfig and token: keep a copy of its PKI directory off this board.";
     Vec::from_iter(
         (is_needed && is_missing && !withholds_keys(health))
-            .then(|| Finding::new("backup-lacks-ca", Note, message)),
+            .then(|| Finding::new(FindingId::BackupLacksCa, message)),
     )
 }
 
@@ -97,7 +96,7 @@ fn lost_destination(health: &Health) -> Option<Finding> {
         member.label()
     );
     let command = health.setup.is_managed.then(|| "bramble cluster sync --ssh".to_owned());
-    Some(Finding::new("backup-destination-lost", Warning, message).run(command))
+    Some(Finding::new(FindingId::BackupDestinationLost, message).run(command))
 }
 
 fn ended(health: &Health) -> Option<Finding> {
@@ -123,7 +122,7 @@ fn ended(health: &Health) -> Option<Finding> {
         "No member's backups leave its board any more, as those of {} did: {advice}.",
         last.name
     );
-    let finding = Finding::new("off-board-backups-ended", Warning, message).run(command);
+    let finding = Finding::new(FindingId::OffBoardBackupsEnded, message).run(command);
     // A new card that has adopted its store reports this too, and knows the destination.
     health.figures.unfinished.iter().all(|other| other.id != finding.id).then_some(finding)
 }
@@ -139,11 +138,11 @@ pub fn volumes(health: &Health) -> Vec<Finding> {
             "This board has no current copy of {}. The line `volumes` says why.",
             counted(count, "volume")
         );
-        findings.push(Finding::new("volumes-unsaved", Note, message));
+        findings.push(Finding::new(FindingId::VolumesUnsaved, message));
     }
     if report.shares_disk {
         let message = "The volumes' copies would be lost with their own disk: name another repository in /etc/rancher/k3s/restic.env.";
-        findings.push(Finding::new("volumes-same-device", Note, message));
+        findings.push(Finding::new(FindingId::VolumesSameDevice, message));
     }
     findings
 }
@@ -153,16 +152,15 @@ fn on_board(health: &Health) -> Option<Finding> {
     let lost_with = |device: &str| format!("The backups would be lost with {device}: {SEND_AWAY}.");
     let finding = match (backups.shares_device, backups.is_on_system_device) {
         (true, _) => {
-            Finding::new("backup-same-device", Note, lost_with("the store's card or disk"))
+            Finding::new(FindingId::BackupSameDevice, lost_with("the store's card or disk"))
         }
         (false, true) => Finding::new(
-            "backup-on-card",
-            Note,
+            FindingId::BackupOnCard,
             lost_with("the card or disk that this board boots from"),
         ),
         (false, false) if backups.is_unconfirmed => {
             let message = format!("The backups may be lost with the card, because {UNCONFIRMED}.");
-            return Some(Finding::new("backup-unconfirmed", Note, message));
+            return Some(Finding::new(FindingId::BackupUnconfirmed, message));
         }
         (false, false) => return None,
     };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Severity::{Note, Warning};
-use super::{Finding, backup_command, client_command};
+use super::Severity::Note;
+use super::{Finding, FindingId, backup_command, client_command};
 use crate::metrics::PlainKeys;
 use crate::pb::peerpb::BackupPlace;
 use crate::server::{Exposure, Health, MemberHealth};
@@ -41,7 +41,7 @@ pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
     let message = format!(
         "The backups of {exposed} leave the board unencrypted, unlike those of {encrypting}: {advice}."
     );
-    vec![Finding::new("backup-unencrypted", Warning, message).run(command)]
+    vec![Finding::new(FindingId::BackupUnencrypted, message).run(command)]
 }
 
 /// Backups leave the board, and the owner has not chosen whether to encrypt them.
@@ -49,15 +49,15 @@ pub fn plain_destination(health: &Health) -> Vec<Finding> {
     let Some(backups) = &health.backups else { return Vec::new() };
     let (id, problem) = match backups.plain_keys {
         Some(PlainKeys::Sent) => (
-            "backup-exposed",
+            FindingId::BackupExposed,
             "Anyone who can read the destination of the backups has Kubernetes's keys and every Secret",
         ),
         Some(PlainKeys::Absent) if health.setup.is_service => (
-            "backup-exposed",
+            FindingId::BackupExposed,
             "Anyone who can read the destination of the backups has the whole store",
         ),
         Some(PlainKeys::Withheld) => (
-            "backup-lacks-keys",
+            FindingId::BackupLacksKeys,
             "The backups leave the board unencrypted, so they hold only the store. A new card would lack Kubernetes's keys and \
              settings, such as k3s's token, and any password of the volumes' copies",
         ),
@@ -70,7 +70,7 @@ pub fn plain_destination(health: &Health) -> Vec<Finding> {
         "set --backup-recipient, or --backup-no-encryption to send everything unencrypted"
     };
     let message = format!("{problem}: {advice}.");
-    vec![Finding::new(id, Warning, message).run(backup_command(health, ""))]
+    vec![Finding::new(id, message).run(backup_command(health, ""))]
 }
 
 /// No member knows which of the keys the owner still has, so the finding prints none.
@@ -98,7 +98,7 @@ pub fn mixed_recipients(health: &Health) -> Vec<Finding> {
         "The backups of {first} are encrypted for other keys than those of {}, so your key may not open them all: {advice}.",
         others.join(", or ")
     );
-    vec![Finding::new("backup-keys-differ", Warning, message)]
+    vec![Finding::new(FindingId::BackupKeysDiffer, message)]
 }
 
 pub fn open_store(health: &Health) -> Vec<Finding> {
@@ -113,7 +113,7 @@ pub fn open_store(health: &Health) -> Vec<Finding> {
     let problem = format!("{readers} can read Kubernetes's Secrets");
     if !health.setup.is_open_by_default {
         let message = format!("{problem}, because the listener requires no client certificate.");
-        return vec![Finding::new("store-open", Note, message)];
+        return vec![Finding::new(FindingId::StoreOpen, message).with_severity(Note)];
     }
     let (advice, command) = if health.figures.bootstrap_key.is_some() {
         ("close the store, which restarts k3s", "sudo bramble k3s switch")
@@ -124,7 +124,6 @@ pub fn open_store(health: &Health) -> Vec<Finding> {
         )
     };
     vec![
-        Finding::new("store-open", Warning, format!("{problem}: {advice}."))
-            .run(command.to_owned()),
+        Finding::new(FindingId::StoreOpen, format!("{problem}: {advice}.")).run(command.to_owned()),
     ]
 }

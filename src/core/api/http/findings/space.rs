@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
-use super::{Finding, client_command, shell_word, span};
+use super::{Finding, FindingId, client_command, shell_word, span};
 use crate::go::format_bytes;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::server::Health;
@@ -41,7 +41,7 @@ pub fn quota(health: &Health) -> Vec<Finding> {
         figures.quota_percent(),
         largest(health)
     );
-    vec![Finding::new("quota", Warning, message).run(command)]
+    vec![Finding::new(FindingId::Quota, message).run(command)]
 }
 
 pub fn memory(health: &Health) -> Vec<Finding> {
@@ -53,7 +53,7 @@ pub fn memory(health: &Health) -> Vec<Finding> {
         "Writes fail because the key index has outgrown the memory limit{}: {advice}.",
         largest(health)
     );
-    vec![Finding::new("memory-limit", Critical, message).run(command)]
+    vec![Finding::new(FindingId::MemoryLimit, message).run(command)]
 }
 
 pub fn connections(health: &Health) -> Vec<Finding> {
@@ -70,7 +70,7 @@ pub fn connections(health: &Health) -> Vec<Finding> {
         wait.limit
     );
     let command = "sudo ss -tnp state established".to_owned();
-    vec![Finding::new("connection-limit", severity, message).run(Some(command))]
+    vec![Finding::new(FindingId::ConnectionLimit, message).with_severity(severity).run(command)]
 }
 
 pub fn disk(health: &Health) -> Vec<Finding> {
@@ -92,7 +92,7 @@ pub fn disk(health: &Health) -> Vec<Finding> {
     let used = format_bytes(figures.db_bytes + figures.wal_bytes);
     let (advice, command) = free_disk(health);
     let message = format!("{state}, and the store takes {used}{}: {advice}.", largest(health));
-    vec![Finding::new("disk-space", severity, message).run(command)]
+    vec![Finding::new(FindingId::DiskSpace, message).with_severity(severity).run(command)]
 }
 
 /// The advice and the command for a low disk. Remedies that lose nothing come first, and deleting
@@ -170,7 +170,7 @@ pub fn filling(health: &Health) -> Vec<Finding> {
     let may_be_kubernetes =
         filling.writer.as_ref().is_none_or(|writer| writer.starts_with("/registry/"));
     vec![
-        Finding::new("store-filling", Warning, message)
+        Finding::new(FindingId::StoreFilling, message)
             .run(may_be_kubernetes.then(|| client_command(health, "registry top"))),
     ]
 }
@@ -193,8 +193,7 @@ pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
     };
     vec![
         Finding::new(
-            "alarm-nospace",
-            Critical,
+            FindingId::AlarmNospace,
             format!("Writes fail because of the NOSPACE alarm: {advice}."),
         )
         .run(command),

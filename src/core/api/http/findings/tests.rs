@@ -24,33 +24,33 @@ fn cluster(names: &[&str], dead: &[&str]) -> Health {
     }
 }
 
-fn find(health: &Health, id: &str) -> Option<Finding> {
+fn find(health: &Health, id: FindingId) -> Option<Finding> {
     check(health).into_iter().find(|finding| finding.id == id)
 }
 
-fn command(health: &Health, id: &str) -> Option<String> {
+fn command(health: &Health, id: FindingId) -> Option<String> {
     find(health, id).unwrap().command
 }
 
 #[test]
 fn dead_member_is_replaced_only_with_a_quorum_and_a_plain_name() {
     assert_eq!(
-        command(&cluster(&["a", "b", "c"], &["c"]), "member-down").unwrap(),
+        command(&cluster(&["a", "b", "c"], &["c"]), FindingId::MemberDown).unwrap(),
         "bramble cluster replace c --ssh"
     );
     assert_eq!(
-        command(&cluster(&["a", "b", "c"], &["b", "c"]), "member-down"),
+        command(&cluster(&["a", "b", "c"], &["b", "c"]), FindingId::MemberDown),
         None,
         "the leader has yet to step down"
     );
     for name in ["c; reboot", "$(reboot)", "--out=/", "c=10.0.0.1"] {
         assert_eq!(
-            command(&cluster(&["a", "b", name], &[name]), "member-down").unwrap(),
+            command(&cluster(&["a", "b", name], &[name]), FindingId::MemberDown).unwrap(),
             "sudo bramble member remove 3"
         );
     }
     assert!(
-        find(&cluster(&["a", "b", "c", "d", "e"], &["e"]), "member-down")
+        find(&cluster(&["a", "b", "c", "d", "e"], &["e"]), FindingId::MemberDown)
             .unwrap()
             .message
             .contains("1 more may fail")
@@ -63,9 +63,9 @@ fn full_member_that_has_fallen_behind_needs_space_and_not_deletions() {
     health.figures.is_disk_full = true;
     health.figures.db_in_use_bytes = 1 << 30;
     health.figures.disk.get_or_insert_default().dir = "/data".into();
-    assert_eq!(command(&health, "disk-space").unwrap(), "sudo bramble registry ls");
+    assert_eq!(command(&health, FindingId::DiskSpace).unwrap(), "sudo bramble registry ls");
     health.members[0].contact.lag_time = Duration::from_secs(60);
-    assert_eq!(command(&health, "disk-space").unwrap(), "sudo df -h /data");
+    assert_eq!(command(&health, FindingId::DiskSpace).unwrap(), "sudo df -h /data");
 }
 
 #[test]
@@ -103,9 +103,9 @@ fn power_cut_and_repair_become_history() {
     health.power_cut = Some((PowerCut { has_lost_writes: true, ..power_cut }, Duration::ZERO));
     assert_eq!(Verdict::of(&check(&health)), Verdict::Degraded);
     health.power_cut = Some((power_cut, Duration::from_secs(3599)));
-    assert_eq!(find(&health, "power-cut").unwrap().severity, Severity::Note);
+    assert_eq!(find(&health, FindingId::PowerCut).unwrap().severity, Severity::Note);
     health.power_cut = Some((power_cut, Duration::from_secs(3600)));
-    assert!(find(&health, "power-cut").is_none());
+    assert!(find(&health, FindingId::PowerCut).is_none());
 
     health.integrity.warning = Some("corrupt data was repaired".into());
     for (now, repairs, verdict) in [
@@ -125,10 +125,10 @@ fn roster_is_compared_with_settled_members_and_stays_text() {
     let roster = "bramble-cluster 2\ngeneration 1\nthis a\na=a founder\nx=$(reboot)\ny=-oProxyCommand\nb=fd00::2,b replaces=d\n";
     health.figures.roster = Some(InstalledRoster::parse(roster));
     assert_eq!(
-        command(&health, "board-not-member").unwrap(),
+        command(&health, FindingId::BoardNotMember).unwrap(),
         "ssh -t fd00::2 sudo bramble cluster rejoin a"
     );
-    assert!(find(&health, "member-not-listed").unwrap().message.starts_with("Member d "));
+    assert!(find(&health, FindingId::MemberNotListed).unwrap().message.starts_with("Member d "));
     assert_eq!(boards::roster(&health).len(), 2);
     assert!(boards::roster(&Health { leader: None, ..health.clone() }).is_empty());
     health.members[1].name.clear();
@@ -139,10 +139,10 @@ fn roster_is_compared_with_settled_members_and_stays_text() {
 fn earlier_release_misses_no_revocation() {
     let mut health = cluster(&["a", "b"], &[]);
     health.members[0].contact.protection.get_or_insert_default().revoked_count = 1;
-    assert!(find(&health, "revocation-missed").is_none());
+    assert!(find(&health, FindingId::RevocationMissed).is_none());
     health.members[1].contact.protection.get_or_insert_default();
     assert!(
-        find(&health, "revocation-missed")
+        find(&health, FindingId::RevocationMissed)
             .unwrap()
             .message
             .starts_with("Member b still accepts 1 of the keys that a ")
@@ -166,7 +166,7 @@ fn board_without_k3s_relies_only_on_backups_that_are_as_safe() {
         report.set_backups(other);
         report.bootstrap_keys.push(key.into());
         assert_eq!(
-            find(&health, "backup-token").is_some(),
+            find(&health, FindingId::BackupToken).is_some(),
             is_reported,
             "{own:?}, {other:?}, {key}"
         );
@@ -186,8 +186,8 @@ fn member_without_the_destination_of_its_peers_is_named() {
         for (member, place) in health.members.iter_mut().zip(places) {
             member.contact.protection.get_or_insert_default().set_backups(place);
         }
-        let names_pi3 =
-            find(&health, "backup-destination-lost").map(|finding| finding.message.contains("pi3"));
+        let names_pi3 = find(&health, FindingId::BackupDestinationLost)
+            .map(|finding| finding.message.contains("pi3"));
         assert_eq!(names_pi3, is_reported.then_some(true), "{places:?}");
     }
 }
@@ -197,7 +197,7 @@ fn ended_backups_are_reported_once() {
     let mut health = cluster(&["pi1"], &[]);
     health.history.off_board_backups =
         Some(OffBoardBackups { id: 1, name: "pi1".into(), ended: Some(1) });
-    let mut ended = find(&health, "off-board-backups-ended").unwrap();
+    let mut ended = find(&health, FindingId::OffBoardBackupsEnded).unwrap();
     ended.message = "The card's own report.".into();
     health.figures.unfinished.push(ended.clone());
     let same = check(&health).into_iter().filter(|finding| finding.id == ended.id);
@@ -208,7 +208,7 @@ fn ended_backups_are_reported_once() {
 fn store_on_an_ssd_gets_a_note_about_backups_on_the_card() {
     let mut health = cluster(&["a"], &[]);
     health.backups.get_or_insert_default().is_on_system_device = true;
-    assert_eq!(command(&health, "backup-on-card").unwrap(), "sudo bramble backup /mnt/usb");
+    assert_eq!(command(&health, FindingId::BackupOnCard).unwrap(), "sudo bramble backup /mnt/usb");
     assert_eq!(Verdict::of(&check(&health)), Verdict::Healthy);
 }
 
@@ -220,30 +220,10 @@ fn connection_limit_becomes_a_note_and_expires() {
         let age = std::time::Duration::from_secs(seconds);
         let connection_wait = Some(crate::metrics::ConnectionWait { age, limit: 768 });
         let health = Health { connection_wait, ..cluster(&["a"], &[]) };
-        assert_eq!(find(&health, "connection-limit").map(|finding| finding.severity), expected);
-    }
-}
-
-#[test]
-fn manual_lists_every_id() {
-    let manual = include_str!("../../../../../docs/status.md");
-    let sources = [
-        include_str!("boards.rs"),
-        include_str!("cluster.rs"),
-        include_str!("disk.rs"),
-        include_str!("protection.rs"),
-        include_str!("restore.rs"),
-        include_str!("revision.rs"),
-        include_str!("space.rs"),
-    ];
-    let ids: Vec<&str> = sources
-        .iter()
-        .flat_map(|source| source.split("Finding::new(").skip(1))
-        .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
-        .collect();
-    assert!(ids.len() > 20);
-    for id in ids {
-        assert!(manual.contains(&format!("`{id}`")), "{id}");
+        assert_eq!(
+            find(&health, FindingId::ConnectionLimit).map(|finding| finding.severity),
+            expected
+        );
     }
 }
 
@@ -259,7 +239,7 @@ fn clock_is_named_only_if_it_is_certainly_far_off() {
     ] {
         let mut health = Health { now: 1000, ..cluster(&["a", "b", "c"], &[]) };
         health.members[1].contact.unix_time = unix_time;
-        let message = find(&health, "clock-skew").map(|finding| finding.message);
+        let message = find(&health, FindingId::ClockSkew).map(|finding| finding.message);
         assert_eq!(message.is_some(), words.is_some(), "{unix_time:?}");
         if let Some((message, words)) = message.zip(words) {
             assert!(message.contains("member b") && message.contains(words), "{message}");
@@ -281,7 +261,8 @@ fn card_is_named_only_if_it_is_slow_and_far_slower_than_all_others() {
             member.contact.mean_sync = Duration::from_millis(ms);
         }
         assert_eq!(
-            find(&health, "member-slow").map(|finding| finding.message.contains("member b")),
+            find(&health, FindingId::MemberSlow)
+                .map(|finding| finding.message.contains("member b")),
             is_named.then_some(true)
         );
     }
@@ -305,7 +286,8 @@ fn plain_backups_are_reported_if_they_leave_the_board_beside_encrypted_ones() {
         let report = health.members[1].contact.protection.get_or_insert_default();
         report.set_backups(place);
         report.is_encrypted = other;
-        let command = find(&health, "backup-unencrypted").map(|finding| finding.command.unwrap());
+        let command =
+            find(&health, FindingId::BackupUnencrypted).map(|finding| finding.command.unwrap());
         assert_eq!(
             command.as_deref(),
             is_reported.then_some("sudo bramble backup --recipient age1a"),
@@ -319,11 +301,11 @@ fn open_store_is_a_problem_unless_the_owner_has_chosen_it() {
     let mut health = cluster(&["a"], &[]);
     health.figures.has_kubernetes = true;
     health.setup.exposure = Exposure::Board;
-    assert!(!find(&health, "store-open").unwrap().is_problem());
+    assert!(!find(&health, FindingId::StoreOpen).unwrap().is_problem());
     health.setup.is_open_by_default = true;
     for (key, command) in [(None, "bramble close"), (Some("k3s".into()), "bramble k3s switch")] {
         health.figures.bootstrap_key = key;
-        let finding = find(&health, "store-open").unwrap();
+        let finding = find(&health, FindingId::StoreOpen).unwrap();
         assert!(finding.is_problem() && finding.command.unwrap().contains(command));
     }
 }
@@ -347,7 +329,7 @@ fn safeguards_follow_from_the_contents_of_the_store() {
         health.backups.get_or_insert_default().has_ca = Some(false);
         change(&mut health);
         assert_eq!(
-            ["store-open", "backup-lacks-ca"].map(|id| find(&health, id).is_some()),
+            [FindingId::StoreOpen, FindingId::BackupLacksCa].map(|id| find(&health, id).is_some()),
             expected
         );
     }

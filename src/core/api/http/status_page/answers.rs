@@ -1,20 +1,43 @@
 //! Answers the three questions with which the page begins.
 
-use super::titles::{is_among, title};
 use super::{MemberStatus, destination, milliseconds, span};
 use crate::api::http::findings::Verdict::{self, Degraded, Failing, Healthy};
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, FindingId, Severity};
 use crate::go::format_bytes;
 use crate::status::CardLoss;
 
 /// If one of these is critical, writes fail.
-const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt memory-limit";
+const OUTAGES: &[FindingId] = &[
+    FindingId::NoLeader,
+    FindingId::QuorumFailing,
+    FindingId::AlarmNospace,
+    FindingId::AlarmCorrupt,
+    FindingId::MemoryLimit,
+];
 /// These stop the writes too, unless the other members are a majority.
-const DISK_OUTAGES: &str = "disk-space sync-pending";
-const K3S_PROBLEMS: &str = "k3s-datastore k3s-token k3s-failing switch-unfinished client-rejected";
-const RESTORE_PROBLEMS: &str = "backup-token backup-incomplete backup-attention";
-const BACKUP_DELAYS: &str = "backup-failing backup-old backup-log-behind";
-const CARD_PROBLEMS: &str = "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing power-cut";
+const DISK_OUTAGES: &[FindingId] = &[FindingId::DiskSpace, FindingId::SyncPending];
+const K3S_PROBLEMS: &[FindingId] = &[
+    FindingId::K3sDatastore,
+    FindingId::K3sToken,
+    FindingId::K3sFailing,
+    FindingId::SwitchUnfinished,
+    FindingId::ClientRejected,
+];
+const RESTORE_PROBLEMS: &[FindingId] =
+    &[FindingId::BackupToken, FindingId::BackupIncomplete, FindingId::BackupAttention];
+const BACKUP_DELAYS: &[FindingId] =
+    &[FindingId::BackupFailing, FindingId::BackupOld, FindingId::BackupLogBehind];
+const CARD_PROBLEMS: &[FindingId] = &[
+    FindingId::SyncPending,
+    FindingId::ReadPending,
+    FindingId::SyncSlow,
+    FindingId::SyncTrend,
+    FindingId::DiskSpace,
+    FindingId::Corruption,
+    FindingId::CorruptionRepaired,
+    FindingId::ScrubFailing,
+    FindingId::PowerCut,
+];
 
 /// A few words, and one sentence that supports them.
 pub struct Answer {
@@ -42,14 +65,14 @@ fn answer(
     Answer { verdict: verdict.into(), headline: headline.into(), detail: detail.into() }
 }
 
-fn problem<'f>(findings: &'f [Finding], ids: &str) -> Option<&'f Finding> {
-    findings.iter().find(|finding| finding.is_problem() && is_among(finding, ids))
+fn problem<'f>(findings: &'f [Finding], ids: &[FindingId]) -> Option<&'f Finding> {
+    findings.iter().find(|finding| finding.is_problem() && ids.contains(&finding.id))
 }
 
 fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let health = &status.health;
     let is_critical = |finding: &&Finding| finding.severity == Severity::Critical;
-    let cause = |finding| format!("{}.", title(finding));
+    let cause = |finding: &Finding| format!("{}.", finding.title());
     if let Some(target) = &health.relay_target {
         return answer(
             Degraded,
@@ -69,7 +92,7 @@ fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
         .first()
         .filter(is_critical)
         .or(problem(findings, K3S_PROBLEMS))
-        .or(problem(findings, "out-of-service read-pending"));
+        .or(problem(findings, &[FindingId::OutOfService, FindingId::ReadPending]));
 
     match (doubt, health.figures.has_api_server) {
         (Some(doubt), true) => answer(Degraded, "In doubt", cause(doubt)),
@@ -156,12 +179,12 @@ fn store_loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let interval = span(backups.log.as_ref().map_or(backups.interval, |log| log.interval));
     match (problem(findings, RESTORE_PROBLEMS), problem(findings, BACKUP_DELAYS)) {
         (Some(problem), _) => {
-            answer(Degraded, "Perhaps everything", format!("{}.", title(problem)))
+            answer(Degraded, "Perhaps everything", format!("{}.", problem.title()))
         }
         (None, Some(delay)) if status.unsaved_work().is_none() => {
-            answer(Degraded, "Unknown", format!("{}.", title(delay)))
+            answer(Degraded, "Unknown", format!("{}.", delay.title()))
         }
-        (None, Some(delay)) => answer(Degraded, headline, format!("{}.", title(delay))),
+        (None, Some(delay)) => answer(Degraded, headline, format!("{}.", delay.title())),
         (None, None) => answer(
             Healthy,
             headline,
@@ -185,7 +208,9 @@ fn card(status: &MemberStatus, findings: &[Finding]) -> Answer {
         span(status.written().time)
     );
     match problem(findings, CARD_PROBLEMS) {
-        Some(problem) => answer(Verdict::of(std::slice::from_ref(problem)), title(problem), detail),
+        Some(problem) => {
+            answer(Verdict::of(std::slice::from_ref(problem)), problem.title(), detail)
+        }
         None => answer(Healthy, "No sign of trouble", detail),
     }
 }

@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 
 use super::answers::{self, Answer};
-use super::titles::title;
 use super::{MemberStatus, milliseconds, span};
 use crate::api::http::findings::Verdict;
 use crate::escape;
@@ -101,7 +100,7 @@ fn finding_card(finding: &Finding, page: &mut String) {
     _ = write!(
         page,
         "<div class=\"finding {severity}\"><h2>{} <small>{severity}</small></h2>",
-        title(finding)
+        finding.title()
     );
     page.push_str("<p>");
     // A message quotes commands between backticks.

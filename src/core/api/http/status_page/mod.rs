@@ -12,7 +12,6 @@ mod json;
 mod prefixes;
 mod public;
 mod text;
-mod titles;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

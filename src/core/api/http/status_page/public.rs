@@ -1,19 +1,14 @@
 //! Reduces the status to what anyone may see who can reach a listener: figures, members, and the
 //! kinds of problems. It names no claim, namespace, path or backup destination.
 //!
-//! The texts of findings and the fields of the backups are withheld unless this module lists them,
-//! so a new one starts out private.
+//! A finding's texts are withheld unless its id is [`Visibility::Public`]. A field of the backups
+//! is withheld unless this module lists it, so a new field starts out private.
 
 use super::MemberStatus;
-use super::titles::{is_among, title};
-use crate::finding::Finding;
+use crate::finding::{Finding, Visibility};
 use crate::metrics::{BackupStatus, LogStatus};
 use crate::status::VolumeReport;
 
-/// The findings whose texts have only figures, members, and prefixes that the caller may see.
-const PUBLIC_FINDINGS: &str = "no-leader quorum-failing out-of-service member-down member-waiting member-not-started member-failing \
-    member-slow member-lagging mixed-versions no-fault-tolerance hashes-incomparable alarm-corrupt alarm-nospace quota memory-limit \
-    store-filling revision-32-bit revision-digits sync-pending read-pending sync-slow sync-trend power-cut backup-old clock-skew";
 /// Stands for a text that may name a path.
 const WITHHELD: &str = "see `sudo bramble status`";
 
@@ -39,10 +34,10 @@ impl MemberStatus {
 }
 
 fn public_finding(finding: Finding) -> Finding {
-    if is_among(&finding, PUBLIC_FINDINGS) {
+    if finding.id.visibility() == Visibility::Public {
         return finding;
     }
-    let message = format!("{}: this command shows the details on the board.", title(&finding));
+    let message = format!("{}: this command shows the details on the board.", finding.title());
     Finding { message, command: Some("sudo bramble status".to_owned()), ..finding }
 }
 
@@ -81,7 +76,7 @@ mod tests {
     use super::super::tests::sample;
     use super::super::{html, json, text};
     use super::*;
-    use crate::finding::Severity;
+    use crate::finding::FindingId;
     use crate::server::K3sReport;
     use crate::status::{UnsavedReason, UnsavedVolume};
 
@@ -90,7 +85,7 @@ mod tests {
     /// A status that has [`NAME`] wherever it can have a name.
     fn with_names() -> MemberStatus {
         let name = || NAME.to_owned();
-        let finding = |id| Finding::new(id, Severity::Warning, NAME).run(name());
+        let finding = |id| Finding::new(id, NAME).run(name());
         let volume = |reason| UnsavedVolume { name: name(), reason, place: Some(name()) };
         let mut status = sample();
         status.expiry_warnings = vec![name()];
@@ -102,11 +97,14 @@ mod tests {
         health.integrity.last_repair = Some(name());
         health.figures.errors = vec![name()];
         health.figures.disk.get_or_insert_default().dir = NAME.into();
-        health.figures.unfinished = vec![finding("undo-unfinished"), finding("of-a-later-release")];
+        health.figures.unfinished = vec![
+            finding(FindingId::UndoUnfinished),
+            finding(FindingId::Unknown("of-a-later-release".into())),
+        ];
         let unsaved = [UnsavedReason::OtherPath, UnsavedReason::OtherPath, UnsavedReason::TimerOff];
         let unsaved = unsaved.map(volume).into();
         health.figures.k3s = Some(K3sReport {
-            findings: vec![finding("backup-incomplete")],
+            findings: vec![finding(FindingId::BackupIncomplete)],
             volumes: Some(VolumeReport { saved: 1, unsaved, ..VolumeReport::default() }),
             ..K3sReport::default()
         });
