@@ -53,7 +53,7 @@
 //! | [`time_text`] | Formats dates and elapsed times | |
 //! | [`text_file`] | Decodes a text file, however an editor has saved it | |
 //! | [`json`] | JSON with Go's escaping | |
-//! | [`status`] | The data of the status page | |
+//! | [`status`] | The JSON of the status page | [`finding`], [`metrics`] |
 //! | [`finding`] | A problem or an advice in a status | [`escape`] |
 //! | [`unit_status`] | The status text of the systemd unit | |
 //! | [`escape`] | Escapes untrusted text for terminals and logs | |

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::text::Text;
 
@@ -42,8 +42,8 @@ pub(crate) struct LogStatus {
 
 /// The revisions after the end of the log that have changed only Kubernetes's Leases, Events and
 /// Node status. The store may have compacted them.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct DeferredSpan {
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct DeferredSpan {
     /// The revision at the end of the log.
     pub after: i64,
     /// The last revision that was inspected.

@@ -32,7 +32,8 @@ pub mod process;
 mod rejections;
 pub mod text;
 
-pub(crate) use backups::{BACKUPS, BackupStatus, DeferredSpan, LogStatus, PlainKeys};
+pub use backups::DeferredSpan;
+pub(crate) use backups::{BACKUPS, BackupStatus, LogStatus, PlainKeys};
 pub(crate) use connection_limit::ConnectionWait;
 pub use day::WriteStats;
 pub(crate) use day::prefix as key_prefix;

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::finding::FindingId;
     use crate::server::K3sReport;
-    use crate::status::{UnsavedReason, UnsavedVolume};
+    use crate::status::{Status, UnsavedReason, UnsavedVolume};
 
     const NAME: &str = "/s3cret";
 
@@ -130,6 +130,18 @@ mod tests {
                 assert!(write(&all).contains(NAME));
                 assert!(!write(&public).contains(NAME), "{}", write(&public));
             }
+        }
+    }
+
+    #[test]
+    fn commands_read_the_whole_and_the_public_page() {
+        let mut public = with_names();
+        public.make_public();
+        for status in [with_names(), public] {
+            let page = json::write(&status);
+            let read = Status::parse(page.as_bytes()).unwrap();
+            assert_eq!(crate::json::to_string(&read), page.trim_end());
+            assert_eq!(read.findings, Some(status.findings()));
         }
     }
 
