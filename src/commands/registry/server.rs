@@ -73,10 +73,8 @@ impl Server {
     /// The revisions from the end of the member's backup log on that have changed only Leases,
     /// Events and the status of Nodes. `None` if the member has no such span, or does not tell.
     pub(super) fn deferred_span(&mut self) -> Option<RangeInclusive<i64>> {
-        let page = probe::http(&mut self.session.client, "GET", "/status").ok()??;
-        let status: serde_json::Value = serde_json::from_slice(&page).ok()?;
-        let span = &status["backups"]["logDeferred"];
-        Some(span["after"].as_i64()?..=span["through"].as_i64()?)
+        let span = probe::status_page(&mut self.session.client)?.backups?.log_deferred?;
+        Some(span.after..=span.through)
     }
 
     /// Whether `key` can no longer be read at `revision`.

@@ -1,15 +1,13 @@
 //! Extracts the problems that `status --check` prints from a status page.
 
 use bramble_core::finding::{Finding, FindingId};
-use serde::Deserialize as _;
-use serde_json::Value;
+use bramble_core::status::Status;
 
 /// The problems on a status page in JSON, worst first.
 pub fn on_page(page: &[u8]) -> Vec<Finding> {
-    let page: Value = serde_json::from_slice(page).unwrap_or_default();
-    match Vec::<Finding>::deserialize(&page["findings"]) {
-        Ok(findings) => findings.into_iter().filter(Finding::is_problem).collect(),
-        Err(_) => {
+    match Status::parse(page).and_then(|status| status.findings) {
+        Some(findings) => findings.into_iter().filter(Finding::is_problem).collect(),
+        None => {
             vec![Finding::new(FindingId::NoStatus, "The response is not a status page of Bramble.")]
         }
     }

@@ -34,9 +34,9 @@ use bramble_core::backup::Placement;
 use bramble_core::error::Fault;
 use bramble_core::host::{Disk as _, OsDisk, free_bytes, system_time};
 use bramble_core::plural::counted;
+use bramble_core::status::Status;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use serde_json::Value;
 
 use crate::board::machine::paths::{VOLUMES_JOB, VOLUMES_RUNNING, VOLUMES_STATE};
 use crate::board::machine::{access, folder};
@@ -154,8 +154,11 @@ impl Job {
                 .collect();
         }
         let page = probe::status_pages(&[service.local_target()], &service.tls).pop().flatten();
-        let page: Option<Value> = page.and_then(|page| serde_json::from_slice(&page).ok());
-        let history = page.as_ref().map(|page| &page["history"]);
+        // The job's record keeps this text between releases.
+        let power_cuts = page.map(|Status { history, .. }| {
+            let last = history.last_power_cut.map_or("null".to_owned(), |time| time.to_string());
+            format!("{} {last}", history.power_cuts)
+        });
         let record =
             folder::read(VOLUMES_JOB).ok().and_then(|text| serde_json::from_str(&text).ok());
         let now = Timestamp::try_from(system_time()).unwrap_or_default();
@@ -170,7 +173,7 @@ impl Job {
             last: record.unwrap_or_default(),
             repository: self.restic.repository.identity(),
             boot: OsDisk.boot_id().map(|id| format!("{id:x}")),
-            power_cuts: history.map(|all| format!("{} {}", all["powerCuts"], all["lastPowerCut"])),
+            power_cuts,
         })
     }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bramble_core::config::{CLUSTER_RECORD_FILES, Tls, Url};
 use bramble_core::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use bramble_core::status::Status;
 use bramble_core::text_file;
 use bytes::Bytes;
 
@@ -163,11 +164,14 @@ pub fn records(targets: &[Target], tls: &Tls) -> Vec<Record> {
     in_parallel(targets, &fetch).into_iter().flatten().collect()
 }
 
-/// The status page of each target that responds, in JSON.
-pub fn status_pages(targets: &[Target], tls: &Tls) -> Vec<Option<Bytes>> {
-    in_parallel(targets, &|target| {
-        http(&mut connect(&target.url, tls).ok()?, "GET", "/status").ok()?
-    })
+/// The status page of the member behind `client`. `None` if the member does not respond with one.
+pub fn status_page(client: &mut Client) -> Option<Status> {
+    Status::parse(&http(client, "GET", "/status").ok()??)
+}
+
+/// The [`status_page`] of each target.
+pub fn status_pages(targets: &[Target], tls: &Tls) -> Vec<Option<Status>> {
+    in_parallel(targets, &|target| status_page(&mut connect(&target.url, tls).ok()?))
 }
 
 /// Sends an HTTP request. Returns the body if the status is 200.

@@ -1,6 +1,6 @@
 //! Refuses boards whose release cannot share a cluster with this one, or take its requests.
 
-use serde_json::Value;
+use bramble_core::status::Status;
 
 use super::probe;
 use crate::client::Client;
@@ -50,17 +50,13 @@ fn refusal(name: &str) -> CommandError {
 
 /// Fails if the status page of the member behind `client` shows a release that is too old.
 pub fn check_member(client: &mut Client) -> Result<()> {
-    let page = probe::http(client, "GET", "/status").ok().flatten();
-    check_page(&page.and_then(|page| serde_json::from_slice(&page).ok()).unwrap_or_default())
+    probe::status_page(client).map_or(Ok(()), |page| check_page(&page))
 }
 
 /// Only the responding member counts, because a dead one must not prevent its own replacement.
-fn check_page(page: &Value) -> Result<()> {
-    let mut members = page["members"].as_array().into_iter().flatten();
-    match members.find(|member| member["id"] == page["member"]) {
-        Some(own) if own["version"].as_str().is_none_or(is_too_old) => {
-            Err(refusal(page["name"].as_str().unwrap_or("another board")))
-        }
+fn check_page(page: &Status) -> Result<()> {
+    match page.members.iter().find(|member| member.id == page.member) {
+        Some(own) if own.version.as_deref().is_none_or(is_too_old) => Err(refusal(&page.name)),
         _ => Ok(()),
     }
 }
@@ -82,6 +78,7 @@ mod tests {
         ] {
             let members = json!([{"id": "a", "version": "0.8.0"}, {"id": "b", "version": version}]);
             let page = json!({"name": "pi2", "member": "b", "members": members});
+            let page = serde_json::from_value(page).unwrap();
             assert_eq!(check_page(&page).is_ok(), is_accepted, "{version:?}");
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bramble_core::backup::{Destination, Identities};
 use bramble_core::config::server_config::server_config;
-use serde::Deserialize;
+use bramble_core::status::Status;
 
 use super::{Service, reload_units};
 use crate::board::machine::folder;
@@ -72,14 +72,6 @@ pub enum Encryption {
     To(String),
 }
 
-/// The part of a status page about backups.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct ReportedBackups {
-    is_encrypted: bool,
-    recipients: Vec<String>,
-}
-
 impl Encryption {
     /// Interprets a value of [`RECIPIENTS`].
     pub fn of(recipients: &str) -> Encryption {
@@ -124,13 +116,12 @@ impl Encryption {
         }
     }
 
-    fn of_status_page(page: &[u8]) -> Option<Encryption> {
-        let page: serde_json::Value = serde_json::from_slice(page).ok()?;
-        let backups = ReportedBackups::deserialize(&page["backups"]).unwrap_or_default();
+    fn of_status_page(page: Status) -> Encryption {
+        let backups = page.backups.unwrap_or_default();
         if backups.is_encrypted && backups.recipients.is_empty() {
-            return Some(Encryption::UnknownRecipients);
+            return Encryption::UnknownRecipients;
         }
-        Some(Encryption::of(&backups.recipients.join(",")))
+        Encryption::of(&backups.recipients.join(","))
     }
 }
 
@@ -161,7 +152,7 @@ impl Service {
         let boards = self.other_boards();
         let found = probe::status_pages(&boards, &self.tls)
             .into_iter()
-            .map(|page| Encryption::of_status_page(&page?));
+            .map(|page| page.map(Encryption::of_status_page));
         boards.into_iter().map(|board| board.name).zip(found).collect()
     }
 }
@@ -228,10 +219,8 @@ mod tests {
             (r#"{"isEncrypted":true,"recipients":[]}"#, Encryption::UnknownRecipients),
             (r#"{"isEncrypted":true,"recipients":["a","b"]}"#, Encryption::To("a,b".into())),
         ] {
-            assert_eq!(
-                Encryption::of_status_page(format!(r#"{{"backups":{backups}}}"#).as_bytes()),
-                Some(expected)
-            );
+            let page = Status::parse(format!(r#"{{"backups":{backups}}}"#).as_bytes()).unwrap();
+            assert_eq!(Encryption::of_status_page(page), expected);
         }
     }
 }
