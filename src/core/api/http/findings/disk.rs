@@ -18,7 +18,7 @@ const TREND_FACTOR: u32 = 3;
 /// A mean latency below this is good for a card, however low it was before.
 const TREND_MIN_LATENCY: Duration = Duration::from_millis(20);
 /// How long after the start a power cut is a finding. Later, only the history shows the power cut.
-const RECENT_POWER_CUT: Duration = Duration::from_secs(3600);
+const RECENT_POWER_CUT: Duration = Duration::from_hours(1);
 const KERNEL_ERRORS: &str = "sudo dmesg --level=err,warn";
 
 pub fn pending_sync(health: &Health) -> Vec<Finding> {

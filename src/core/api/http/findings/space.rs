@@ -13,7 +13,7 @@ use crate::pb::etcdserverpb::AlarmType;
 use crate::server::Health;
 
 /// How long the status mentions that the connection limit was reached.
-const CONNECTION_NOTE_TTL: Duration = Duration::from_secs(24 * 3600);
+const CONNECTION_NOTE_TTL: Duration = Duration::from_hours(24);
 /// Most key prefixes that a finding names.
 const PREFIXES: usize = 3;
 /// The share of old revisions, in percent, from which a compaction is the remedy.

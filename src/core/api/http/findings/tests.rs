@@ -64,7 +64,7 @@ fn full_member_that_has_fallen_behind_needs_space_and_not_deletions() {
     health.figures.db_in_use_bytes = 1 << 30;
     health.figures.disk.get_or_insert_default().dir = "/data".into();
     assert_eq!(command(&health, FindingId::DiskSpace).unwrap(), "sudo bramble registry ls");
-    health.members[0].contact.lag_time = Duration::from_secs(60);
+    health.members[0].contact.lag_time = Duration::from_mins(1);
     assert_eq!(command(&health, FindingId::DiskSpace).unwrap(), "sudo df -h /data");
 }
 
@@ -104,7 +104,7 @@ fn power_cut_and_repair_become_history() {
     assert_eq!(Verdict::of(&check(&health)), Verdict::Degraded);
     health.power_cut = Some((power_cut, Duration::from_secs(3599)));
     assert_eq!(find(&health, FindingId::PowerCut).unwrap().severity, Severity::Note);
-    health.power_cut = Some((power_cut, Duration::from_secs(3600)));
+    health.power_cut = Some((power_cut, Duration::from_hours(1)));
     assert!(find(&health, FindingId::PowerCut).is_none());
 
     health.integrity.warning = Some("corrupt data was repaired".into());

@@ -427,7 +427,7 @@ pub mod tests {
             wal_bytes: 8_400_000,
             has_api_server: true,
             written: WriteStats {
-                time: Duration::from_secs(7200),
+                time: Duration::from_hours(2),
                 bytes: vec![30_000_000, 20_000_000],
                 writes: vec![
                     ("/registry/leases/".into(), 7200),
@@ -438,10 +438,10 @@ pub mod tests {
             ..Figures::default()
         };
         let backups = BackupStatus {
-            interval: Duration::from_secs(43_200),
+            interval: Duration::from_hours(12),
             revision: Some(1_200_311),
             saved_revision: 1_200_311,
-            age: Duration::from_secs(7_500),
+            age: Duration::from_mins(125),
             destination: "/mnt/<usb>".into(),
             ..BackupStatus::default()
         };
@@ -472,7 +472,7 @@ pub mod tests {
             device: Some(DeviceWear {
                 name: "mmcblk0p2".into(),
                 bytes: 110_000_000,
-                time: Duration::from_secs(7200),
+                time: Duration::from_hours(2),
             }),
             syncs: vec![
                 ("0.002".into(), 50),
