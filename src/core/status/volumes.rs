@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The volumes that this board has saved, and all others. It is also the status's JSON.
+/// The volumes that this board has saved, and all others: the status's field `volumes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeReport {
     pub saved: usize,
-    /// The Unix time of the oldest of their last complete copies.
+    /// The Unix time of the oldest of the saved volumes' last complete copies.
     pub saved_at: Option<u64>,
     /// Whether those copies are on the volumes' own disk.
     pub shares_disk: bool,
@@ -20,7 +20,7 @@ pub struct VolumeReport {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsavedVolume {
-    /// The claim, or a directory that has none. It is empty for a reader who may not see it.
+    /// The claim, or a directory that has none. The name is empty on the public page.
     pub name: String,
     pub reason: UnsavedReason,
     /// The path or the node that the reason refers to.
@@ -40,13 +40,13 @@ pub enum UnsavedReason {
     NoRepository,
     /// The last check has found damage in the repository, which any copy may share.
     Damaged,
-    /// Its files kept changing while the last copy was taken.
+    /// The volume's files kept changing while the last copy was taken.
     InUse,
-    /// Its last copy lacks some files.
+    /// The volume's last copy lacks some files.
     Incomplete,
     /// No backup off the card has the repository's present address and password.
     NotCarried,
-    /// It has `.nobackup` or `CACHEDIR.TAG`, or holds the repository.
+    /// The volume has `.nobackup` or `CACHEDIR.TAG`, or holds the repository.
     LeftOut,
     OtherPath,
     /// The volume is no directory of a node.
@@ -62,7 +62,7 @@ pub enum UnsavedReason {
 pub enum CardLoss {
     #[default]
     Nothing,
-    /// Those written since the last copy.
+    /// The files written since the last copy.
     RecentChanges,
     /// All files of some volume.
     Files,

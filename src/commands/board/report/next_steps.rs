@@ -23,8 +23,8 @@ pub fn print_problem() {
     print_steps(publish().as_ref().and_then(K3sReport::problem));
 }
 
-/// Tells the operator how Kubernetes gets to use a replaced store. `record` is the one that came
-/// with it.
+/// Tells the operator how Kubernetes gets to use a replaced store. `record` describes the k3s
+/// that used that store.
 pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
     let Ok(Assessment { facts: Some(facts), service, .. }) = Assessment::take() else {
         return print_findings();

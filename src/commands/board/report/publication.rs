@@ -21,7 +21,7 @@ pub fn is_missing() -> bool {
         && (k3s::query().is_some() || Remaining::Volumes.finding().is_some())
 }
 
-/// Gives the server a new report, and returns it. A failure leaves the server without one.
+/// Gives the server a new report, and returns it. A failed assessment removes the previous report.
 pub fn publish() -> Option<K3sReport> {
     let assessment = Assessment::take().ok().filter(Assessment::is_of_interest);
     let readers =

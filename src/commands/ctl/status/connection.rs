@@ -16,11 +16,12 @@ pub struct ConnectionFlags(String);
 
 impl ConnectionFlags {
     pub fn new(line: &CommandLine, endpoint: &str) -> ConnectionFlags {
-        // The next command inherits a variable, and would refuse a flag beside it.
+        // The printed command inherits an ETCDCTL_ variable, and would refuse the same setting as a
+        // flag.
         let is_variable = |name: &str| {
             std::env::var_os(format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))).is_some()
         };
-        // It also finds the board's own certificate again.
+        // The printed command finds the board's own certificate without any flag.
         let given = &line.flags;
         if given.endpoints.is_empty() && given.key.as_deref().is_some_and(is_board_certificate) {
             return ConnectionFlags(String::new());

@@ -31,10 +31,10 @@ use connection::ConnectionFlags;
 /// the rest of its timeout.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 
-/// How long a new report may take, before the page shows the last one.
+/// How long `status` waits for a new report about the board, before it accepts the previous report.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a report that the page must not lack may take.
+/// How long `status` waits if the previous report is missing, or may hide an unfinished switch.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Exists if systemd has booted the machine (sd_booted(3)).

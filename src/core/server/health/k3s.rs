@@ -6,12 +6,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::finding::{Finding, FindingId};
 use crate::status::VolumeReport;
 
-/// The assessment. It holds no secret, and a reboot removes it.
+/// The assessment of this board's k3s. It holds no secret, and a reboot removes its file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K3sReport {
     /// A stable name for programs, such as `switched`.
     pub state: String,
-    /// The same in a few words.
+    /// The state in a few words.
     pub summary: String,
     /// The JSON has no severities, so each finding must have the default severity of its id.
     #[serde(serialize_with = "write_findings", deserialize_with = "read_findings")]

@@ -10,7 +10,7 @@ use crate::mvcc::Store;
 
 /// The directory in which k3s keeps its CAs, encrypted with its token.
 pub const BOOTSTRAP: &str = "/bootstrap/";
-/// The hexadecimal digits of the token's hash that name the key there.
+/// The hexadecimal digits of the token's hash that name the key in [`BOOTSTRAP`].
 const BOOTSTRAP_DIGITS: usize = 12;
 
 /// The key whose value k3s can decrypt with `token`, which is `K10HASH::USER:PASSWORD` or only the
@@ -32,14 +32,14 @@ pub fn bootstrap_key(token: &[u8]) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Bootstrap {
     pub mod_revision: i64,
-    /// The [`bootstrap_key`] of the token that decrypts it.
+    /// The [`bootstrap_key`] of the token that decrypts the data.
     pub key: String,
     /// The CRC of the encrypted value.
     pub checksum: u32,
 }
 
 impl Bootstrap {
-    /// `None` for any other key.
+    /// Reads a row of the store. `None` if `key` is no bootstrap key of k3s.
     pub fn parse(key: &[u8], value: &[u8], mod_revision: i64) -> Option<Bootstrap> {
         let digits = key.strip_prefix(BOOTSTRAP.as_bytes())?;
         let is_of_k3s =

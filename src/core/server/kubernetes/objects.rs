@@ -137,7 +137,8 @@ pub fn node_without_status(value: &[u8]) -> Option<Vec<u8>> {
     decode_object::<NodeWithoutStatus>(value).map(|node| node.encode_to_vec())
 }
 
-/// A full store refuses an unreadable value, because it may be any update.
+/// Whether the `stored` object has a deletion timestamp. An unreadable value may be any update, so
+/// the result is false, and a full store refuses the write.
 pub fn is_being_deleted(stored: &[u8]) -> bool {
     let Ok(value) = kube_value::unwrap(stored, || None) else { return false };
     match decode_object::<Object>(&value) {

@@ -77,17 +77,17 @@ fn is_status_report(store: &Store, key: Bytes, revision: i64, value: &[u8]) -> R
 /// A put that Kubernetes needs in order to free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleanup {
-    /// It precedes a compaction.
+    /// The put of [`COMPACTION_KEY`] that precedes a compaction.
     Compaction,
-    /// It updates an object that is being deleted, such as a Pod in its grace period.
+    /// An update of an object that is being deleted, such as a Pod in its grace period.
     Deletion,
-    /// It renews a Lease. The controllers that delete dependent objects exit without theirs, and so
-    /// does k3s.
+    /// The renewal of a Lease. The controllers that delete dependent objects exit when they lose
+    /// their Lease, and so does k3s.
     Renewal,
 }
 
 impl Cleanup {
-    /// Classifies a transaction. Only that of the compaction can create a key.
+    /// Classifies a transaction. Only a [`Cleanup::Compaction`] can create a key.
     pub fn of(txn: &TxnRequest) -> Option<Cleanup> {
         let [RequestOp { request: Some(Request::RequestPut(put)) }] = &txn.success[..] else {
             return None;

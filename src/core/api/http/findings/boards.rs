@@ -61,9 +61,10 @@ pub fn local_clients(health: &Health) -> Vec<Finding> {
 pub fn roster(health: &Health) -> Vec<Finding> {
     let is_settled =
         health.leader.is_some() && health.members.iter().all(|member| !member.name.is_empty());
-    let Some(roster) = health.figures.roster.as_ref().filter(|_| is_settled) else {
+    if !is_settled {
         return Vec::new();
-    };
+    }
+    let Some(roster) = &health.figures.roster else { return Vec::new() };
     let absent = roster
         .boards
         .iter()
@@ -99,7 +100,10 @@ pub fn revocations(health: &Health) -> Vec<Finding> {
             .filter_map(|member| Some((member, member.contact.protection.as_ref()?)))
     };
     let check = |member: &MemberHealth| {
-        let own = member.contact.protection.as_ref().filter(|_| member.contact.is_reachable())?;
+        if !member.contact.is_reachable() {
+            return None;
+        }
+        let own = member.contact.protection.as_ref()?;
         let missed = lists().map(|(other, list)| (own.missed_revocations(list), other.label()));
         let (count, other) = missed.max().filter(|(count, _)| *count > 0)?;
         let advice = if health.setup.is_managed {

@@ -108,7 +108,7 @@ pub fn absence(health: &Health) -> Vec<Finding> {
     vec![Finding::new(FindingId::OutOfService, message)]
 }
 
-/// It is only a note, because a slow third board is a sound choice.
+/// A slow member is only a note, because a slow third board is a sound choice.
 pub fn slow_member(health: &Health) -> Vec<Finding> {
     let is_measured = |member: &&MemberHealth| {
         member.contact.is_reachable() && !member.contact.mean_sync.is_zero()
@@ -198,10 +198,10 @@ fn failing_disk(health: &Health, member: &MemberHealth) -> Option<Finding> {
 }
 
 fn lag(health: &Health, member: &MemberHealth) -> Option<Finding> {
-    let entries = member
-        .contact
-        .lag_entries
-        .filter(|_| member.contact.lag_time >= MAX_LAG && member.contact.is_working())?;
+    if member.contact.lag_time < MAX_LAG || !member.contact.is_working() {
+        return None;
+    }
+    let entries = member.contact.lag_entries?;
     let message = format!(
         "Member {} is {} and {} behind: unless it is catching up, check its network, and its card with the \
          status on that board.",

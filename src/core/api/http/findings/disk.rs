@@ -11,7 +11,7 @@ use crate::server::{Health, SyncCounts, VolatileStore};
 const LONG_PENDING: Duration = Duration::from_secs(2);
 /// Fewest slow syncs that are reported.
 const MIN_SLOW_SYNCS: u64 = 3;
-/// They must also be at least one in this many.
+/// Slow syncs are reported only if at least one sync in this many is slow.
 const SLOW_SYNC_SHARE: u64 = 20;
 /// The factor by which syncs must have slowed over the weeks.
 const TREND_FACTOR: u32 = 3;
@@ -80,7 +80,8 @@ pub fn slow_syncs(health: &Health) -> Vec<Finding> {
     recent.into_iter().chain(trend).collect()
 }
 
-/// The command saves the data. Turning an overlay off takes a reboot, which would lose it.
+/// The finding's command saves a snapshot, because turning an overlay off takes a reboot, which
+/// would lose the data.
 pub fn volatile_store(health: &Health) -> Vec<Finding> {
     let Some(VolatileStore { dir, kind }) = &health.setup.volatile else { return Vec::new() };
     let id = match kind {

@@ -12,7 +12,7 @@ use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::server::Health;
 use crate::time_text::rfc3339;
 
-/// How long a single repaired corruption is a warning, in seconds. Then it is a note.
+/// How long a single repaired corruption is a warning before it becomes a note, in seconds.
 const FRESH_REPAIR_SECS: u64 = 24 * 3600;
 /// Time that a backup may take beyond two intervals, which matters only if they are short.
 const BACKUP_GRACE: Duration = Duration::from_secs(5);

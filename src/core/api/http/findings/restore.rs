@@ -40,7 +40,7 @@ pub fn token(health: &Health) -> Vec<Finding> {
     vec![Finding::new(FindingId::BackupToken, message).run(backup_command(health, ""))]
 }
 
-/// `backup-lacks-keys` then has the cause and the remedy.
+/// Whether the backups leave out the keys. `backup-lacks-keys` then has the cause and the remedy.
 fn withholds_keys(health: &Health) -> bool {
     health.backups.as_ref().is_some_and(|backups| backups.plain_keys == Some(PlainKeys::Withheld))
 }
@@ -56,7 +56,8 @@ fn is_carried_elsewhere(health: &Health, key: &String) -> bool {
         .any(|report| report.bootstrap_keys.contains(key))
 }
 
-/// k3s keeps its CAs in the store. Elsewhere this is a note, because the owner may have a copy.
+/// k3s keeps its CAs in the store. For another Kubernetes, a missing CA is a note, because the
+/// owner may have a copy.
 pub fn ca(health: &Health) -> Vec<Finding> {
     let is_needed = health.figures.has_kubernetes && health.figures.bootstrap_key.is_none();
     let is_missing = health.backups.as_ref().is_some_and(|backups| backups.has_ca == Some(false));
@@ -100,11 +101,10 @@ fn lost_destination(health: &Health) -> Option<Finding> {
 }
 
 fn ended(health: &Health) -> Option<Finding> {
-    let last = health
-        .history
-        .off_board_backups
-        .as_ref()
-        .filter(|_| !health.members.iter().any(is_off_board))?;
+    if health.members.iter().any(is_off_board) {
+        return None;
+    }
+    let last = health.history.off_board_backups.as_ref()?;
     let (advice, command) = match health
         .members
         .iter()
@@ -127,7 +127,7 @@ fn ended(health: &Health) -> Option<Finding> {
     health.figures.unfinished.iter().all(|other| other.id != finding.id).then_some(finding)
 }
 
-/// These are notes, because the owner may protect the volumes in another way.
+/// Unsaved volumes are only notes, because the owner may protect them in another way.
 pub fn volumes(health: &Health) -> Vec<Finding> {
     let Some(report) = health.figures.volumes() else { return Vec::new() };
     let expected = [UnsavedReason::OtherBoard, UnsavedReason::LeftOut];

@@ -20,7 +20,7 @@ const PREFIXES: usize = 3;
 const MIN_HISTORY_PERCENT: u64 = 10;
 /// The fewest bytes that are worth naming as the cause of a low disk.
 const MIN_CAUSE_BYTES: u64 = 16 << 20;
-/// A cause must also take one part in this many of the disk.
+/// A cause of a low disk is named only if it takes at least one part in this many of the disk.
 const MIN_CAUSE_SHARE: u64 = 100;
 /// The free space that a defragmentation needs besides the bytes in use, rounded up.
 const DEFRAG_MARGIN_BYTES: u64 = 2 << 20;
@@ -113,7 +113,9 @@ fn free_disk(health: &Health) -> (String, Option<String>) {
         );
     }
     let kept_bytes = figures.kept_files.iter().map(|kept| kept.bytes).sum();
-    if let Some(largest) = figures.kept_files.first().filter(|_| matters(kept_bytes)) {
+    if let Some(largest) = figures.kept_files.first()
+        && matters(kept_bytes)
+    {
         let kind = if largest.is_backups { "the backups in" } else { "the old store" };
         let advice = format!(
             "Bramble keeps {} of earlier data here, so move {kind} {} to another disk",
@@ -150,7 +152,7 @@ fn free_disk(health: &Health) -> (String, Option<String>) {
             format_bytes(free_pages)
         )
     } else if health.setup.is_service {
-        // The service's sandbox hides these.
+        // The service's sandbox hides the old stores from the server.
         "delete other files, such as any old store in /var/lib/private/bramble.old-*, or grow the volume".to_owned()
     } else {
         "delete other files, or grow the volume".to_owned()
@@ -181,7 +183,8 @@ pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
         return Vec::new();
     }
     let (advice, command) = if health.figures.quota_percent() >= DISARM_BELOW_PERCENT {
-        ("free some of the quota first", shrink(health, "raise --quota-backend-bytes").1)
+        let (_, command) = shrink(health, "raise --quota-backend-bytes");
+        ("free some of the quota first", command)
     } else if is_raised(AlarmType::Corrupt) {
         // `alarm disarm` clears all alarms.
         ("resolve the CORRUPT alarm first", None)

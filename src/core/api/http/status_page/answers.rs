@@ -6,7 +6,7 @@ use crate::finding::{Finding, FindingId, Severity};
 use crate::go::format_bytes;
 use crate::status::CardLoss;
 
-/// If one of these is critical, writes fail.
+/// The findings that mean that writes fail, if they are critical.
 const OUTAGES: &[FindingId] = &[
     FindingId::NoLeader,
     FindingId::QuorumFailing,
@@ -14,7 +14,8 @@ const OUTAGES: &[FindingId] = &[
     FindingId::AlarmCorrupt,
     FindingId::MemoryLimit,
 ];
-/// These stop the writes too, unless the other members are a majority.
+/// The findings about this member's disk that mean the same, unless the other members are a
+/// majority.
 const DISK_OUTAGES: &[FindingId] = &[FindingId::DiskSpace, FindingId::SyncPending];
 const K3S_PROBLEMS: &[FindingId] = &[
     FindingId::K3sDatastore,
@@ -41,10 +42,10 @@ const CARD_PROBLEMS: &[FindingId] = &[
 
 /// A few words, and one sentence that supports them.
 pub struct Answer {
-    /// `None` if it is neither good nor bad.
+    /// `None` if the answer is neither good nor bad.
     pub verdict: Option<Verdict>,
     pub headline: String,
-    /// It may contain text from outside the program.
+    /// The supporting sentence, which may contain text from outside the program.
     pub detail: String,
 }
 
@@ -104,7 +105,8 @@ fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
     }
 }
 
-/// The store's loss is the greater one, unless that is only the last moments.
+/// What a dead card would cost. The headline names the store's loss, or the volumes' if the store's
+/// backups are healthy.
 fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let mut store = store_loss(status, findings);
     let Some(volumes) = status.health.figures.volumes() else { return store };

@@ -42,9 +42,11 @@ pub fn reads_all(may_read: &MayRead) -> bool {
 /// A key that is no directory counts as readable only for a reader of all keys.
 pub fn is_readable(prefix: &str, may_read: &MayRead) -> bool {
     // The bytes of a prefix that was not UTF-8 are lost, so only a reader of all keys may see it.
-    match prefix.strip_suffix('/').filter(|_| !prefix.contains(char::REPLACEMENT_CHARACTER)) {
-        Some(name) => may_read(prefix.as_bytes(), format!("{name}0").as_bytes()),
-        None => reads_all(may_read),
+    match prefix.strip_suffix('/') {
+        Some(name) if !prefix.contains(char::REPLACEMENT_CHARACTER) => {
+            may_read(prefix.as_bytes(), format!("{name}0").as_bytes())
+        }
+        _ => reads_all(may_read),
     }
 }
 
