@@ -2,8 +2,8 @@
 //! them out.
 
 use bramble_core::pb::etcdserverpb::Member;
+use bramble_core::status;
 
-use crate::board::cluster::agent::inspection::MemberView;
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::coordinator::plan::Install;
 use crate::board::cluster::member::install_plan::{Action, Doubt, Folder, InstallFacts};
@@ -132,12 +132,13 @@ impl Boards {
         };
         let is_running = self.running(at).is_some();
         let is_leader = self.has_quorum(at);
-        let view = |member: &Member| MemberView {
+        let view = |member: &Member| status::Member {
             name: member.name.clone(),
             client_urls: member.client_ur_ls.clone(),
             is_leader,
             is_learner: false,
             is_reachable: self.running(number(&member.name)).is_some(),
+            ..status::Member::default()
         };
         let members = self.cluster(at).members.iter().filter(|_| is_running).map(view).collect();
         Machine::Installed(Box::new(Card {

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use bramble_core::config::{CLUSTER_RECORD_FILES, Tls};
 use bramble_core::server::K3sReport;
+use bramble_core::status;
 use serde::{Deserialize, Serialize};
 
 use crate::board::machine::environment;
@@ -51,20 +52,8 @@ pub enum ServiceState {
 /// The fields of a status page that a plan needs.
 #[derive(Default, Serialize, Deserialize)]
 pub struct StatusPage {
-    pub keys: Option<u64>,
-    pub members: Vec<MemberView>,
-}
-
-/// A row of a status page's member list.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct MemberView {
-    pub name: String,
-    #[serde(rename = "clientURLs")]
-    pub client_urls: Vec<String>,
-    pub is_leader: bool,
-    pub is_learner: bool,
-    pub is_reachable: bool,
+    pub keys: u64,
+    pub members: Vec<status::Member>,
 }
 
 /// The facts about k3s and the service's settings on a machine.
@@ -159,7 +148,8 @@ impl PublicSettings {
 
 fn status_page(url: String) -> Option<StatusPage> {
     let target = Target { name: "this board".into(), url };
-    serde_json::from_slice(&probe::status_pages(&[target], &Tls::default()).pop()??).ok()
+    let page = probe::status_pages(&[target], &Tls::default()).pop()??;
+    Some(StatusPage { keys: page.keys, members: page.members })
 }
 
 /// The installed record and certificates.

@@ -13,7 +13,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::member::install::{self, InstallArgs};
+use super::member::arguments::InstallArgs;
+use super::member::install;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::model::pki::roster::RosterFile;
 use crate::board::model::remote::link::respond;
@@ -83,9 +84,9 @@ pub fn answer(request: ClusterRequest) {
 fn install_folder(files: &[(String, String)], flags: InstallFlags) -> Result<()> {
     let InstallFlags { new_cluster, no_wait, yes, remove } = flags;
     let staged = StagedFolder::write(files)?;
+    let folder = staged.path().to_string_lossy().into_owned();
     install::run(
-        &staged.path().to_string_lossy(),
-        &InstallArgs { new_cluster, no_wait, remove, yes },
+        &InstallArgs { folder, new_cluster, no_wait, remove, yes, dry_run: false },
         &Invocation { consent: Consent { dry_run: false, yes }, endpoints: Vec::new() },
     )
 }

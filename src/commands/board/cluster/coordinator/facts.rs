@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_core::net::tls::key_list::Fingerprint;
+use bramble_core::status;
 
-use crate::board::cluster::agent::inspection::MemberView;
 use crate::board::model::pki::client_folder;
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::Board;
@@ -51,7 +51,7 @@ pub struct Card {
     pub record: Record,
     pub is_running: bool,
     /// Its member's view. It is empty if the member is stopped, or has no status page.
-    pub members: Vec<MemberView>,
+    pub members: Vec<status::Member>,
 }
 
 impl Directory {

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bramble_core::config::{Scheme, Url};
 use bramble_core::plural::counted;
+use bramble_core::status;
 
 use super::facts::{Card, Directory, Machine, Survey};
 use super::plan::Command;
 use crate::board::cluster::agent::ClusterRequest;
-use crate::board::cluster::agent::inspection::{
-    Inspection, MemberView, ServiceState, StatusPage, Traits,
-};
+use crate::board::cluster::agent::inspection::{Inspection, ServiceState, StatusPage, Traits};
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, MEMBER_CERT};
 use crate::board::model::pki::certificates::certified_key;
 use crate::board::model::pki::record::Record;
@@ -121,7 +120,7 @@ fn classify(inspection: &Inspection) -> Machine {
     let key_in = |name: &str| certified_key(&text_of(name));
     // An install replaces damaged files.
     let (Ok((record, Some(this))), Some(ca)) = (Record::parse(&text_of), key_in(CA_CERT)) else {
-        return Machine::Standalone { keys: if members.len() == 1 { *keys } else { None } };
+        return Machine::Standalone { keys: (members.len() == 1).then_some(*keys) };
     };
     Machine::Installed(Box::new(Card {
         name: this.name,
@@ -151,7 +150,7 @@ fn describe(machine: &Machine) -> String {
 }
 
 /// The host of a member's client URL, if it is a valid address of a board.
-fn address_of(member: &MemberView) -> Option<String> {
+fn address_of(member: &status::Member) -> Option<String> {
     let url = Url::parse(member.client_urls.first()?).ok()?;
     if url.scheme == Scheme::Https { parse_address(url.hostname()).ok() } else { None }
 }

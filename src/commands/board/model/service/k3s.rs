@@ -14,7 +14,7 @@ use crate::board::RETRY_DELAY;
 use crate::terminal::{Result, failure};
 
 /// The directories in which k3s's installer and distributions' packages put the unit.
-const UNIT_DIRS: [&str; 3] =
+pub const UNIT_DIRS: [&str; 3] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
 
 /// Whether the service `name` has a unit file. Every user can tell, also without D-Bus.

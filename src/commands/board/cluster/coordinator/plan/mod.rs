@@ -16,8 +16,9 @@ mod revoke;
 mod roster;
 mod setup;
 
+use bramble_core::status;
+
 use super::facts::{Card, Directory, Survey};
-use crate::board::cluster::agent::inspection::MemberView;
 use crate::board::model::pki::roster::{Board, Roster};
 use crate::terminal::{CommandError, Result, misuse};
 
@@ -99,7 +100,7 @@ struct Planner<'a> {
     /// The cluster's cards whose keys are valid.
     cards: Vec<&'a Card>,
     /// The member list of one of them, preferably one with a leader. Empty if none tells.
-    members: &'a [MemberView],
+    members: &'a [status::Member],
     rollout: Rollout,
 }
 
