@@ -19,7 +19,7 @@ use super::report;
 use crate::board::machine::folder::{self, NOTICE};
 use crate::board::machine::paths::{K3S_DROP_IN, RESTART_MARKER};
 use crate::board::model::pki::kubernetes::DEADLINES_COMMENT;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::service::{Service, k3s};
 use crate::terminal::{Plan, Result};
 
@@ -41,7 +41,7 @@ enum Channel {
 /// Updates k3s's drop-ins, and restarts a running k3s if that changes them. `boards` has the
 /// present and the previous addresses. With `waits`, it returns when k3s is ready, so that servers
 /// restart one at a time.
-pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
+pub fn follow(boards: &[&RosterEntry], waits: bool) -> Result<()> {
     let installation @ Installation { role, settings, drop_in, .. } = &Installation::read()?;
     let own = drop_in.origin();
     let origin = settings.origin(ENDPOINT);
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn boards_are_recognised_by_scheme_host_and_port() {
-        let board = Board::parse("pi1=fd00::1").unwrap();
+        let board = RosterEntry::parse("pi1=fd00::1").unwrap();
         for url in [
             "http://127.0.0.1:2379",
             "https://[fd00::1]:2379",

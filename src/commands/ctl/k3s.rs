@@ -12,7 +12,7 @@ use crate::board::k3s::arguments::{LeaveArgs, StepArgs, SwitchArgs};
 use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single;
 use crate::board::model::k3s::journal::Direction;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::remote::ssh::Ssh;
 use crate::board::report::{self, Assessment};
 use crate::frontend::command::Run;
@@ -128,7 +128,7 @@ fn ssh_options(user: Option<&str>, out: Option<&str>, consent: Consent) -> Resul
 }
 
 /// Parses the named boards. The coordinator decides what it means if there are none.
-fn boards(texts: &[String]) -> Result<Vec<Board>, Exit> {
+fn boards(texts: &[String]) -> Result<Vec<RosterEntry>, Exit> {
     if texts.is_empty() { Ok(Vec::new()) } else { parse_boards(texts) }
 }
 

@@ -28,7 +28,7 @@ use crate::board::machine::store::{Aside, block_empty_start, open_stopped};
 use crate::board::model::backups::refresh_or_warn;
 use crate::board::model::description::ServiceRecord;
 use crate::board::model::k3s::{K3sRecord, carried_files};
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::service::{Service, Unit};
 use crate::board::new_card::Phase;
 use crate::board::report::print_step_after_replacement;
@@ -123,11 +123,11 @@ pub fn start(
 }
 
 /// Tells the owner of a new card how the restored store gets its other `boards` back.
-fn print_cluster_step(boards: &[Board], record: Option<&K3sRecord>, identities: &[String]) {
+fn print_cluster_step(boards: &[RosterEntry], record: Option<&K3sRecord>, identities: &[String]) {
     let arguments = match boards {
         [] if record.is_some_and(|record| !record.is_single) => "NAME=ADDRESS...".to_owned(),
         [] | [_] => return,
-        boards => Vec::from_iter(boards.iter().map(Board::argument)).join(" "),
+        boards => Vec::from_iter(boards.iter().map(RosterEntry::argument)).join(" "),
     };
     // A pipe from the shell cannot be read again.
     let word = |file: &String| {

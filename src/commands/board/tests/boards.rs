@@ -10,7 +10,7 @@ use crate::board::cluster::member::install_plan::{Action, Doubt, Folder, Install
 use crate::board::cluster::member::recover::check_quorum_is_lost;
 use crate::board::cluster::member::rejoin::{self, Fate};
 use crate::board::machine::store::{Store, Summary, Usage};
-use crate::board::model::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
+use crate::board::model::pki::roster::{CLIENT_PORT, PEER_PORT, RosterEntry};
 use crate::board::model::remote::membership::{ClusterView, MemberChange, Others, admission_step};
 use crate::board::model::remote::probe::{Probe, Target};
 
@@ -60,8 +60,8 @@ impl Boards {
     }
 
     /// The board that names the host's present address.
-    pub fn board(&self, at: usize) -> Board {
-        Board::parse(&format!("pi{at}={}", self.hosts[at].address)).unwrap()
+    pub fn board(&self, at: usize) -> RosterEntry {
+        RosterEntry::parse(&format!("pi{at}={}", self.hosts[at].address)).unwrap()
     }
 
     pub fn new_card(&mut self, at: usize) {
@@ -308,7 +308,7 @@ impl Boards {
     fn join(
         &mut self,
         at: usize,
-        board: &Board,
+        board: &RosterEntry,
         folder: &Folder,
         cluster: &ClusterView,
     ) -> Result<(), String> {
@@ -359,7 +359,7 @@ impl Boards {
         );
         self.join(
             at,
-            &Board { replaces: vec![folder.board.name.clone()], ..folder.board.clone() },
+            &RosterEntry { replaces: vec![folder.board.name.clone()], ..folder.board.clone() },
             &folder,
             &cluster,
         )?;

@@ -50,7 +50,7 @@ struct K3s {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Board {
+struct RosterEntry {
     k3s: K3s,
     store: Option<Cluster>,
     is_closed: bool,
@@ -72,7 +72,7 @@ impl Cluster {
     }
 }
 
-impl Board {
+impl RosterEntry {
     fn facts(&self) -> K3sFacts {
         let k3s = &self.k3s;
         let datastore = match k3s {
@@ -176,7 +176,7 @@ impl Board {
     }
 
     /// Runs the first `count` steps. After an interruption, the board reboots.
-    fn run(&mut self, command: Direction, steps: &[&dyn Fn(&mut Board)], count: usize) {
+    fn run(&mut self, command: Direction, steps: &[&dyn Fn(&mut RosterEntry)], count: usize) {
         self.journal = Some((command, self.journal.is_some_and(|(_, is_copy)| is_copy)));
         self.set_activity(Activity::Stopped);
         for step in steps.iter().take(count) {
@@ -215,7 +215,7 @@ impl Board {
         if step.source().is_some() && self.has_unusable_sqlite() {
             return false;
         }
-        let prepare = |board: &mut Board| {
+        let prepare = |board: &mut RosterEntry| {
             if matches!(step, Switch::Convert(_) | Switch::Fresh(_)) {
                 board.store = step.source().and(board.k3s.sqlite);
                 board.carried = step.source().and(board.k3s.token);
@@ -228,13 +228,13 @@ impl Board {
             }
             board.is_closed |= tls;
         };
-        let commit = |board: &mut Board| board.select(Some(board.is_closed));
-        let put_back = |board: &mut Board| {
+        let commit = |board: &mut RosterEntry| board.select(Some(board.is_closed));
+        let put_back = |board: &mut RosterEntry| {
             if matches!(step, Switch::Continue(_)) {
                 board.recover(false);
             }
         };
-        let retire = |board: &mut Board| {
+        let retire = |board: &mut RosterEntry| {
             board.k3s.has_tombstone |= board.k3s.sqlite.take().is_some() || board.k3s.role.is_some()
         };
         self.run(Direction::Switch, &[&prepare, &commit, &put_back, &retire], count);
@@ -242,13 +242,13 @@ impl Board {
     }
 
     fn leave(&mut self, count: usize) -> bool {
-        let export = |board: &mut Board| {
+        let export = |board: &mut RosterEntry| {
             board.k3s.sqlite = board.store;
             board.k3s.has_tombstone = false;
             board.journal = Some((Direction::Leave, true));
         };
-        let select = |board: &mut Board| board.select(None);
-        let finish = |board: &mut Board| {
+        let select = |board: &mut RosterEntry| board.select(None);
+        let finish = |board: &mut RosterEntry| {
             board.store.take_if(|_| board.journal.is_some_and(|(_, is_copy)| is_copy));
             board.is_closed &= board.store.is_some();
         };
@@ -318,11 +318,11 @@ impl Board {
             17 => {
                 let on_disk = K3s { role: None, password: None, drop_in: None, ..self.k3s.clone() };
                 let k3s = if random.below(2) == 0 { on_disk } else { K3s::default() };
-                *self = Board {
+                *self = RosterEntry {
                     k3s,
                     backups: self.backups.clone(),
                     last_id: self.last_id,
-                    ..Board::default()
+                    ..RosterEntry::default()
                 };
             }
             // Release 0.4.0 has left the converted database in place.
@@ -428,7 +428,7 @@ fn status_leads_k3s_back_to_the_newest_data() {
     for seed in super::seeds() {
         println!("SEED={seed}");
         let random = SimRandom::new(seed);
-        let mut board = Board::default();
+        let mut board = RosterEntry::default();
         for _ in 0..EVENTS {
             board.event(&random);
             board.check_status();

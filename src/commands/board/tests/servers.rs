@@ -27,7 +27,7 @@ struct Member {
 
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::struct_excessive_bools)] // independent files
-struct Board {
+struct RosterEntry {
     record: Option<Handover>,
     is_held: bool,
     etcd: Option<Member>,
@@ -41,7 +41,7 @@ struct Board {
 
 struct World {
     random: SimRandom,
-    boards: Vec<Board>,
+    boards: Vec<RosterEntry>,
     /// The number of members of each cluster that has ever existed.
     sizes: Vec<usize>,
     writes: u64,
@@ -54,8 +54,13 @@ struct World {
 
 impl World {
     fn new(seed: u64, count: usize) -> World {
-        let boards =
-            vec![Board { etcd: Some(Member { cluster: 0, writes: 0 }), ..Board::default() }; count];
+        let boards = vec![
+            RosterEntry {
+                etcd: Some(Member { cluster: 0, writes: 0 }),
+                ..RosterEntry::default()
+            };
+            count
+        ];
         World {
             random: SimRandom::new(seed),
             boards,
@@ -146,7 +151,7 @@ impl World {
     }
 
     /// Makes one durable change, unless the board fails first.
-    fn part(&mut self, at: usize, change: impl FnOnce(&mut Board)) -> Option<()> {
+    fn part(&mut self, at: usize, change: impl FnOnce(&mut RosterEntry)) -> Option<()> {
         self.parts_left = self.parts_left.checked_sub(1)?;
         change(&mut self.boards[at]);
         for (cluster, size) in self.sizes.iter_mut().enumerate() {
@@ -197,7 +202,8 @@ impl World {
                 };
                 let store = Some(source.store.unwrap());
                 self.part(at, |board| {
-                    *board = Board { store, is_installed: true, is_enabled: true, ..board.clone() }
+                    *board =
+                        RosterEntry { store, is_installed: true, is_enabled: true, ..board.clone() }
                 })?;
                 self.enter(at, Stage::Installed, |_| {})
             }
@@ -240,7 +246,7 @@ impl World {
             Step::Restore => {
                 self.enter(at, Stage::Drained, |record| record.etcd_member = None)?;
                 self.part(at, |board| {
-                    *board = Board { etcd: None, retired: None, ..board.clone() }
+                    *board = RosterEntry { etcd: None, retired: None, ..board.clone() }
                 })?;
                 self.part(at, |board| board.has_endpoint = false)?;
                 let etcd = self.found(self.boards[at].store);
@@ -256,7 +262,7 @@ impl World {
             }
             Step::Join(_) => {
                 self.part(at, |board| {
-                    *board = Board { joins: true, etcd: None, retired: None, ..board.clone() }
+                    *board = RosterEntry { joins: true, etcd: None, retired: None, ..board.clone() }
                 })?;
                 self.part(at, |board| board.has_endpoint = false)?;
                 self.take_towards_etcd(at, &Step::Release)
@@ -270,8 +276,11 @@ impl World {
             }
             Step::Clean => {
                 self.part(at, |board| {
-                    *board =
-                        Board { etcd: board.etcd, record: board.record.take(), ..Board::default() }
+                    *board = RosterEntry {
+                        etcd: board.etcd,
+                        record: board.record.take(),
+                        ..RosterEntry::default()
+                    }
                 })?;
                 self.part(at, |board| board.record = None)
             }
@@ -316,7 +325,7 @@ impl World {
         self.failure = None;
         self.works_on_bramble = true;
         assert!(self.run(goal) && self.run(goal) && self.serve().is_some());
-        let is_there = |board: &Board| {
+        let is_there = |board: &RosterEntry| {
             board.record.is_none()
                 && !board.is_held
                 && board.etcd.is_some() == (goal == Direction::Leave)

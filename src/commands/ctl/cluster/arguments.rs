@@ -8,7 +8,7 @@ use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::several::{Terms, grow};
-use crate::board::model::pki::roster::{Board, parse_address};
+use crate::board::model::pki::roster::{RosterEntry, parse_address};
 use crate::board::model::remote::ssh::Ssh;
 use crate::ctl::Exit;
 use crate::terminal::{CommandError, Consent};
@@ -219,11 +219,11 @@ pub fn options(out: Option<&str>, days: Option<u16>, consent: Consent) -> Result
 }
 
 /// Parses at least one `NAME` or `NAME=ADDRESS`.
-pub fn parse_boards(texts: &[String]) -> Result<Vec<Board>, Exit> {
+pub fn parse_boards(texts: &[String]) -> Result<Vec<RosterEntry>, Exit> {
     if texts.is_empty() {
         return Err(Exit::bad_args("name at least one board, as NAME or NAME=ADDRESS"));
     }
-    texts.iter().map(|text| Board::parse(text).map_err(Exit::bad_args)).collect()
+    texts.iter().map(|text| RosterEntry::parse(text).map_err(Exit::bad_args)).collect()
 }
 
 /// Parses addresses of boards. As in the other commands, a name may precede each.

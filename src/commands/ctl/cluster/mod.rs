@@ -11,7 +11,7 @@ use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::member::arguments::{InstallArgs, RecoverArgs, RejoinArgs};
 use crate::board::cluster::member::{install, recover, rejoin};
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
@@ -82,7 +82,7 @@ impl Run for Cluster {
                 let successor = replace
                     .board
                     .as_deref()
-                    .map(Board::parse)
+                    .map(RosterEntry::parse)
                     .transpose()
                     .map_err(Exit::bad_args)?;
                 replace.run(

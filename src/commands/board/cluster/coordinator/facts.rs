@@ -7,7 +7,7 @@ use bramble_core::status;
 
 use crate::board::model::pki::client_folder;
 use crate::board::model::pki::record::Record;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 
 /// The contents of the CA's directory.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Directory {
     /// at the board's address, and must not be sent the new keys.
     pub vacant: BTreeSet<String>,
     /// The boards that have a folder, including former ones.
-    pub folders: Vec<Board>,
+    pub folders: Vec<RosterEntry>,
     /// The clients that have a folder.
     pub clients: Vec<String>,
 }
@@ -57,7 +57,8 @@ pub struct Card {
 impl Directory {
     /// Whether `name` is or was a board.
     pub fn knows_board(&self, name: &str) -> bool {
-        self.record.roster.get(name).is_some() || Board::is_name(name) && self.knows_keys_of(name)
+        self.record.roster.get(name).is_some()
+            || RosterEntry::is_name(name) && self.knows_keys_of(name)
     }
 
     /// Whether the CA has certified a key of the folder `name`.

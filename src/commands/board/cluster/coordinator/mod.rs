@@ -23,7 +23,7 @@ pub mod workspace;
 
 use crate::board::cluster::agent::inspection::Traits;
 use crate::board::model::k3s::handover::IF_LOST;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Result};
 use facts::{Machine, Survey};
@@ -34,7 +34,7 @@ use workspace::{Options, Workspace};
 
 /// One of the cluster's boards, as a command has found it through ssh.
 pub struct Surveyed {
-    pub board: Board,
+    pub board: RosterEntry,
     pub was_member: bool,
     pub traits: Traits,
 }

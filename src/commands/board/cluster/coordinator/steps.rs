@@ -6,7 +6,7 @@ use bramble_core::escape::shell_word;
 use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::cluster::agent::{ClusterRequest, InstallFlags};
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::remote::link::{AgentLink, Privilege};
 use crate::board::model::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Result, failure, has_terminal, warn};
@@ -23,7 +23,7 @@ pub struct Steps<'a> {
 impl Steps<'_> {
     /// Says what the steps would do.
     pub fn describe(&self, plan: &mut Plan) {
-        let boards = self.rollout.directory.record.roster.join(" ", &Board::argument);
+        let boards = self.rollout.directory.record.roster.join(" ", &RosterEntry::argument);
         plan.say(format!("The boards would be: {boards}"));
         for install in &self.rollout.installs {
             plan.say(format!("Would install: {}{}", install.board.name, self.flags(install)));
@@ -106,7 +106,7 @@ impl Steps<'_> {
     }
 
     /// Has `board` install its folder.
-    fn send_folder(&self, board: &Board, flags: InstallFlags) -> Result<()> {
+    fn send_folder(&self, board: &RosterEntry, flags: InstallFlags) -> Result<()> {
         let files = folder_files(&self.options.dir.join(&board.name)).map_err(failure)?;
         let request = ClusterRequest::Install { files, flags, is_attended: has_terminal() };
         let name = &board.name;
@@ -115,7 +115,7 @@ impl Steps<'_> {
     }
 
     /// Has the agent on `board` carry out `request` as root.
-    fn request(&self, board: &Board, request: &ClusterRequest) -> Result<()> {
+    fn request(&self, board: &RosterEntry, request: &ClusterRequest) -> Result<()> {
         AgentLink::connect(&self.options.ssh, &board.addresses[0], Privilege::Root)?
             .call_attended(request)
     }
@@ -165,7 +165,7 @@ impl Steps<'_> {
     }
 
     /// The shell command that copies the folder of `board` there, and installs it with `flags`.
-    fn install_line(&self, board: &Board, flags: &InstallFlags) -> String {
+    fn install_line(&self, board: &RosterEntry, flags: &InstallFlags) -> String {
         let ssh = &self.options.ssh;
         let name = &board.name;
         let source = shell_word(&self.options.dir.join(name));

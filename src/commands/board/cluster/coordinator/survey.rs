@@ -13,7 +13,7 @@ use crate::board::cluster::agent::inspection::{Inspection, ServiceState, StatusP
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, MEMBER_CERT};
 use crate::board::model::pki::certificates::certified_key;
 use crate::board::model::pki::record::Record;
-use crate::board::model::pki::roster::{Board, parse_address};
+use crate::board::model::pki::roster::{RosterEntry, parse_address};
 use crate::board::model::remote::link::{AgentLink, LinkError, NOT_INSTALLED, Privilege};
 use crate::board::model::remote::ssh::Ssh;
 
@@ -90,7 +90,7 @@ pub fn explore(
 }
 
 /// Inspects one address, which may be that of a known `board`.
-fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> Result<Inspection, LinkError> {
+fn inspect(ssh: &Ssh, address: &str, board: Option<&RosterEntry>) -> Result<Inspection, LinkError> {
     let ask = |mut link: AgentLink| {
         link.call::<Inspection>(&ClusterRequest::Inspect)
             .map_err(|error| LinkError::NoAgent(error.to_string()))

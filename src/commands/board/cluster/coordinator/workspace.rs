@@ -23,7 +23,7 @@ use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, 
 use crate::board::model::pki::certificates::{self, Authority, Issuance};
 use crate::board::model::pki::client_folder;
 use crate::board::model::pki::record::Record;
-use crate::board::model::pki::roster::{Board, RosterFile};
+use crate::board::model::pki::roster::{RosterEntry, RosterFile};
 use crate::board::model::remote::ssh::Ssh;
 use crate::terminal::{Consent, Result, failure};
 
@@ -78,7 +78,12 @@ impl<'a> Workspace<'a> {
     /// Writes `new` with all its folders. Existing certificates are kept, except in the folders
     /// that `renewed` names. A revoked key is replaced, but for the former boards `servers` only the
     /// client's.
-    pub fn save(&mut self, new: Directory, renewed: &[String], servers: &[Board]) -> Result<()> {
+    pub fn save(
+        &mut self,
+        new: Directory,
+        renewed: &[String],
+        servers: &[RosterEntry],
+    ) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         if self.lock.is_none() {
             folder::create_dir(dir, 0o700)?;
@@ -144,7 +149,7 @@ impl<'a> Workspace<'a> {
     }
 
     /// Gives each folder its keys and certificates, and records the keys.
-    fn issue(&mut self, renewed: &[String], servers: &[Board]) -> Result<()> {
+    fn issue(&mut self, renewed: &[String], servers: &[RosterEntry]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         let authority = Authority::load(dir)?;
         let Record { roster, issued, revoked, .. } = &mut self.directory.record;
@@ -212,7 +217,7 @@ fn read_folders(dir: &Path, record: Record) -> Result<Directory> {
     let entries = fs::read_dir(dir).map_err(|error| Fault::io("list", dir, &error))?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut folders: Vec<String> =
-        names.filter(|name| Board::is_name(name) && dir.join(name).is_dir()).collect();
+        names.filter(|name| RosterEntry::is_name(name) && dir.join(name).is_dir()).collect();
     folders.extend(directory.clients.iter().map(|name| client_folder::folder_name(name)));
     for name in folders {
         let path = dir.join(&name);

@@ -9,11 +9,16 @@ use crate::board::machine::folder::{
 };
 use crate::board::model::pki::kubernetes::{self, Endpoints};
 use crate::board::model::pki::record::Record;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::terminal::Result;
 
 /// Writes the files of `board` into `dir`.
-pub fn write(settings: &MemberSettings, dir: &Path, record: &Record, board: &Board) -> Result<()> {
+pub fn write(
+    settings: &MemberSettings,
+    dir: &Path,
+    record: &Record,
+    board: &RosterEntry,
+) -> Result<()> {
     let Record { roster, generation, .. } = record;
     let endpoints = Endpoints::All.urls(&roster.boards).join(",");
     let [ca, cert, key] =

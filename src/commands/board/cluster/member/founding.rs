@@ -19,7 +19,7 @@ use bramble_core::host::{OsRandom, Random as _, modified_time, unix_time};
 
 use crate::board::machine::folder::{self, CREATED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
-use crate::board::model::pki::roster::{Board, PEER_PORT};
+use crate::board::model::pki::roster::{PEER_PORT, RosterEntry};
 use crate::terminal::Result;
 
 /// How long a folder counts as just created. The limit excludes a spare card that was prepared
@@ -43,7 +43,7 @@ pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool> {
 }
 
 /// Makes the service's next start found the cluster.
-pub fn write_settings(board: &Board) -> Result<()> {
+pub fn write_settings(board: &RosterEntry) -> Result<()> {
     println_lossy!("Founding a new, empty cluster.");
     // The random token gives new ids, which no member of an earlier cluster accepts.
     let token = OsRandom::new().next_u64();

@@ -4,13 +4,13 @@ use bramble_core::net::resolver::{Host, find_in_hosts};
 use std::net::IpAddr;
 
 use crate::board::machine::folder;
-use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Roster, RosterEntry};
 
 /// The source of `/etc/hosts` under cloud-init, on Debian and Ubuntu.
 const TEMPLATE: &str = "/etc/cloud/templates/hosts.debian.tmpl";
 
 /// A clause, if cloud-init is going to remove a name of another board from `/etc/hosts`.
-pub fn warning(roster: &Roster, this: &Board) -> Option<String> {
+pub fn warning(roster: &Roster, this: &RosterEntry) -> Option<String> {
     let read = |path: &str| folder::read(path).unwrap_or_default();
     let moves = transient_names(roster, this, &read("/etc/hosts"), &read(TEMPLATE)).join(" ");
     (!moves.is_empty()).then(|| {
@@ -23,7 +23,12 @@ pub fn warning(roster: &Roster, this: &Board) -> Option<String> {
 
 /// `NAME=ADDRESS` for each such board, and then for this one too, so that one command corrects all.
 /// The file that cloud-init writes names its setting in a comment.
-fn transient_names(roster: &Roster, this: &Board, hosts: &str, template: &str) -> Vec<String> {
+fn transient_names(
+    roster: &Roster,
+    this: &RosterEntry,
+    hosts: &str,
+    template: &str,
+) -> Vec<String> {
     if !hosts.contains("manage_etc_hosts") {
         return Vec::new();
     }
@@ -54,7 +59,7 @@ mod tests {
     fn only_names_that_cloud_init_would_remove_are_reported() {
         let roster = Roster {
             boards: ["pi1", "pi2", "pi3", "pi4=10.0.0.4", "pi5"]
-                .map(|text| Board::parse(text).unwrap())
+                .map(|text| RosterEntry::parse(text).unwrap())
                 .into(),
         };
         let hosts = "127.0.1.1 pi1\n10.0.0.1 pi1\n10.0.0.2 pi2\n10.0.0.3 pi3\n10.0.0.4 pi4\n";

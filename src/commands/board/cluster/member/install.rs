@@ -39,7 +39,7 @@ use crate::board::machine::store::{Aside, Store, discard_staging};
 use crate::board::model::k3s::handover::is_held;
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::record::{Record, read_list};
-use crate::board::model::pki::roster::{Board, PEER_PORT};
+use crate::board::model::pki::roster::{PEER_PORT, RosterEntry};
 use crate::board::model::remote::membership::{self, Others, Quorum};
 use crate::board::model::remote::{probe, version};
 use crate::board::model::service::Service;
@@ -84,7 +84,7 @@ pub fn run(options: &InstallArgs, invocation: &Invocation) -> Result<()> {
 
 /// Whether the owner has named `dir`. A coordinator's copy has another name, and ends with its
 /// connection.
-fn is_by_hand(dir: &Path, board: &Board) -> bool {
+fn is_by_hand(dir: &Path, board: &RosterEntry) -> bool {
     dir.ends_with(&board.name) || dir == Path::new(INSTALLED)
 }
 
@@ -239,7 +239,7 @@ fn is_installed(dir: &Path, name: &str) -> Result<bool> {
 }
 
 /// Fails unless one of the board's addresses belongs to this machine.
-pub fn check_is_this_board(board: &Board) -> Result<()> {
+pub fn check_is_this_board(board: &RosterEntry) -> Result<()> {
     let addresses = board.addresses.join(" or ");
     let mut why =
         format!("this machine does not have the address {addresses}. Install it on {}", board.name);

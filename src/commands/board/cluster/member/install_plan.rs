@@ -27,7 +27,7 @@ use bramble_core::pb::etcdserverpb::Member;
 
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::pki::record::Record;
-use crate::board::model::pki::roster::{Board, PEER_PORT, Roster};
+use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
 use crate::board::model::remote::membership::{ClusterView, Others, admission_step};
 use crate::terminal::{Result, failure};
 
@@ -36,7 +36,7 @@ const FIREWALL: &str = "If a board has a firewall, open its TCP ports 2379 and 2
 /// The public contents of a board's folder, or of its installed copy.
 #[derive(Clone)]
 pub struct Folder {
-    pub board: Board,
+    pub board: RosterEntry,
     pub ca: Fingerprint,
     pub keys: Vec<Fingerprint>,
     pub record: Record,
@@ -72,7 +72,7 @@ pub enum Action {
     /// The member starts on its store.
     Keep,
     /// Any store moves aside, and this board joins as a learner.
-    Join(Board),
+    Join(RosterEntry),
     /// Any store moves aside, and the member starts an empty cluster.
     Found,
 }
@@ -196,7 +196,7 @@ impl InstallFacts {
         }
         match &self.others {
             Others::Running(cluster) => {
-                let board = Board {
+                let board = RosterEntry {
                     replaces: if self.has_certificate {
                         Vec::new()
                     } else {
@@ -299,7 +299,7 @@ mod tests {
     /// `members`.
     fn decide(is_installed: bool, members: &[Member], store: Store) -> Result<Decision> {
         let roster =
-            Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
+            Roster { boards: ["a", "b", "c"].map(|name| RosterEntry::parse(name).unwrap()).into() };
         let folder = Folder {
             board: roster.boards[2].clone(),
             ca: Fingerprint::of_key(b"ca"),

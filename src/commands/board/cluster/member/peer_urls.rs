@@ -11,14 +11,14 @@
 use bramble_core::config::Tls;
 use bramble_core::pb::etcdserverpb::Member;
 
-use crate::board::model::pki::roster::{Board, PEER_PORT, Roster};
+use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
 use crate::board::model::remote::membership::{self, MemberChange, Quorum};
 use crate::board::model::remote::probe;
 use crate::terminal::Result;
 
 /// Gives each member that runs at its board's address the peer URL of that board.
 pub fn update(quorum: &mut Quorum, roster: &Roster, tls: &Tls) -> Result<()> {
-    let has_moved = |(member, board): &(&Member, &Board)| {
+    let has_moved = |(member, board): &(&Member, &RosterEntry)| {
         !member.peer_ur_ls.contains(&board.url(PEER_PORT)) && probe::is_at(member.id, board, tls)
     };
     let listed =
@@ -35,7 +35,7 @@ pub fn update(quorum: &mut Quorum, roster: &Roster, tls: &Tls) -> Result<()> {
     quorum.converge(&|members| Ok(next_step(&moved, members)))
 }
 
-fn next_step(moved: &[(u64, &Board)], members: &[Member]) -> Option<MemberChange> {
+fn next_step(moved: &[(u64, &RosterEntry)], members: &[Member]) -> Option<MemberChange> {
     moved.iter().find_map(|&(id, board)| {
         let member = members.iter().find(|member| member.id == id)?;
         let url = board.url(PEER_PORT);
@@ -48,7 +48,7 @@ fn next_step(moved: &[(u64, &Board)], members: &[Member]) -> Option<MemberChange
 
 /// Another spelling of the board's peer URL. No two members may have the same text, so a board that
 /// has taken over another's address has this one until that other member has moved too.
-fn interim_url(board: &Board) -> String {
+fn interim_url(board: &RosterEntry) -> String {
     let url = board.url(PEER_PORT);
     let (host, port) = url.rsplit_once(':').expect("a board's URL has a port");
     format!("{host}:0{port}")

@@ -28,7 +28,7 @@ use super::arguments::RejoinArgs;
 use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::store::{Aside, Store, Summary};
-use crate::board::model::pki::roster::{Board, PEER_PORT, Roster};
+use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
 use crate::board::model::remote::membership::{self, ClusterView, Quorum};
 use crate::board::model::remote::probe::{self, Probe, Target};
 use crate::board::model::remote::version;
@@ -43,7 +43,7 @@ struct Rejoiner<'a> {
     operation: &'a Operation,
     service: &'a Service,
     roster: &'a Roster,
-    board: &'a Board,
+    board: &'a RosterEntry,
     /// The boards whose cluster this one may join.
     sources: Vec<Target>,
     /// Whether the operator has agreed to give up data that the cluster may lack.
@@ -105,7 +105,7 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     restarted
 }
 
-fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec<Target>> {
+fn sources(service: &Service, board: &RosterEntry, source: Option<&str>) -> Result<Vec<Target>> {
     let mut sources = service.other_boards();
     sources.retain(|target| source.is_none_or(|name| name == target.name));
     let problem = match source {
@@ -214,7 +214,7 @@ impl Rejoiner<'_> {
         folder::remove(FOUNDING_SETTINGS)?;
         found.quorum.admit(
             self.roster,
-            &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() },
+            &RosterEntry { replaces: vec![self.board.name.clone()], ..self.board.clone() },
         )?;
         self.service.move_store_aside(Aside::Old)?;
         // The server refuses to start on the temporary files of an interrupted restore.
@@ -345,7 +345,7 @@ pub enum Fate {
 pub fn decide(
     store: &Summary,
     verdict: Option<Verdict>,
-    board: &Board,
+    board: &RosterEntry,
     cluster: &ClusterView,
 ) -> Result<Fate> {
     if verdict == Some(Verdict::Clone) {
@@ -375,7 +375,7 @@ pub fn decide(
 /// The cluster's member with these ids, if it is at `board`.
 fn listed<'c>(
     cluster: &'c ClusterView,
-    board: &Board,
+    board: &RosterEntry,
     cluster_id: u64,
     member_id: u64,
 ) -> Option<&'c Member> {

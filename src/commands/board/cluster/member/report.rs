@@ -5,12 +5,17 @@ use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::plural::counted;
 
 use super::install_plan::{Action, Decision, Doubt};
-use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Roster, RosterEntry};
 use crate::board::model::remote::probe::{self, Target};
 use crate::terminal::Plan;
 
 /// Reports that `this` board is a voter. Returns the names of the boards that are none.
-pub fn voters<'r>(members: &[Member], roster: &'r Roster, this: &Board, tls: &Tls) -> Vec<&'r str> {
+pub fn voters<'r>(
+    members: &[Member],
+    roster: &'r Roster,
+    this: &RosterEntry,
+    tls: &Tls,
+) -> Vec<&'r str> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
     let targets: Vec<Target> = voters
         .iter()

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::board::machine::folder::{INSTALLED, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
-use crate::board::model::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
+use crate::board::model::pki::roster::{CLIENT_PORT, PEER_PORT, Roster, RosterEntry};
 use crate::board::model::service::Unit;
 use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, certificate_variables};
 use crate::terminal::{Result, failure};
@@ -44,7 +44,7 @@ pub struct MemberSettings {
 impl MemberSettings {
     /// The settings of `board`. They never found a cluster: a board that has lost its store must
     /// not serve an empty one.
-    pub fn new(roster: &Roster, board: &Board) -> MemberSettings {
+    pub fn new(roster: &Roster, board: &RosterEntry) -> MemberSettings {
         let members = roster.join(",", &|board| format!("{}={}", board.name, board.url(PEER_PORT)));
         let general = [
             ("ETCD_NAME", board.name.clone()),

@@ -18,7 +18,7 @@ use crate::board::k3s::single::etcd_duties;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
-use crate::board::model::pki::roster::{Board, Roster, RosterFile};
+use crate::board::model::pki::roster::{Roster, RosterEntry, RosterFile};
 use crate::board::model::remote::link::AgentLink;
 use crate::board::model::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
@@ -45,7 +45,7 @@ struct Setback {
 /// Runs `goal` on `boards`. `leave` takes those of the CA's directory or of this board by default.
 pub fn run(
     goal: Direction,
-    mut boards: Vec<Board>,
+    mut boards: Vec<RosterEntry>,
     options: &Options,
     timeout: Duration,
 ) -> Result<()> {
@@ -63,7 +63,7 @@ pub fn run(
     }
     let mut roster = Roster::default();
     boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
-    let arguments = Vec::from_iter(boards.iter().map(Board::argument));
+    let arguments = Vec::from_iter(boards.iter().map(RosterEntry::argument));
     let mut coordinator =
         Coordinator::inspect(&boards, goal, options, timeout).map_err(CommandError::unchanged)?;
     let Some((first, _)) = plan::next(&coordinator.reports, goal).map_err(failure)? else {
@@ -91,7 +91,7 @@ pub fn run(
 impl<'a> Coordinator<'a> {
     /// Connects to one board at a time, because ssh and sudo may prompt.
     fn inspect(
-        boards: &[Board],
+        boards: &[RosterEntry],
         goal: Direction,
         options: &'a Options,
         timeout: Duration,
@@ -107,7 +107,7 @@ impl<'a> Coordinator<'a> {
         for (this, board) in boards.iter().enumerate() {
             let mut session = AgentLink::open(&options.ssh, board)?;
             coordinator.reports.push(session.call(&AgentRequest::Report {
-                boards: boards.iter().map(Board::argument).collect(),
+                boards: boards.iter().map(RosterEntry::argument).collect(),
                 this,
             })?);
             coordinator.sessions.push(session);

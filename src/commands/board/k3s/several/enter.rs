@@ -29,7 +29,7 @@ use crate::board::model::k3s::{
     Datastore, Handover, Installation, LogEnd, Role, Settings, Stage, handover,
 };
 use crate::board::model::pki::certificates;
-use crate::board::model::pki::roster::{Board, RosterFile};
+use crate::board::model::pki::roster::{RosterEntry, RosterFile};
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, k3s};
 use crate::board::operation::Operation;
@@ -85,7 +85,8 @@ pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<()> 
         folder::write(dir.join(name), text)?;
     }
     certificates::check(&dir)?;
-    record.boards = RosterFile::read(&dir)?.roster.boards.iter().map(Board::argument).collect();
+    record.boards =
+        RosterFile::read(&dir)?.roster.boards.iter().map(RosterEntry::argument).collect();
     record.ca = crc32c(folder::read(dir.join(CA_CERT))?.as_bytes());
     record.enter(Stage::Prepared)
 }

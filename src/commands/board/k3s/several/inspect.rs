@@ -26,7 +26,7 @@ use crate::board::model::k3s::{
     Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots,
     Stage, elections,
 };
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe, is_listening, resolve};
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
@@ -48,9 +48,10 @@ pub fn record() -> Result<Handover> {
         return Ok(record);
     }
     Ok(match Service::inspect()?.boards {
-        Some((roster, _)) => {
-            Handover::new(Direction::Leave, roster.boards.iter().map(Board::argument).collect())
-        }
+        Some((roster, _)) => Handover::new(
+            Direction::Leave,
+            roster.boards.iter().map(RosterEntry::argument).collect(),
+        ),
         None => Handover::new(Direction::Switch, Vec::new()),
     })
 }
@@ -122,13 +123,15 @@ pub fn stopped_store_has_writes(service: &Service, base: i64) -> Result<bool> {
 
 /// Like [`report`], for boards as the command line names them.
 pub fn named(boards: &[String], this: usize) -> Result<Report> {
-    let boards: Vec<Board> =
-        boards.iter().map(|text| Board::parse(text).map_err(failure)).collect::<Result<_>>()?;
+    let boards: Vec<RosterEntry> = boards
+        .iter()
+        .map(|text| RosterEntry::parse(text).map_err(failure))
+        .collect::<Result<_>>()?;
     report(&boards, boards.get(this).ok_or_else(|| failure("the request names no board"))?)
 }
 
 /// Inspects the board `this`, which is one of `boards`.
-pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
+pub fn report(boards: &[RosterEntry], this: &RosterEntry) -> Result<Report> {
     check_is_this_board(this)?;
     for board in boards {
         resolve(&board.authority(0))
@@ -160,15 +163,20 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     Ok(report)
 }
 
-fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result<K3sServer> {
+fn describe_server(
+    k3s: &Installation,
+    boards: &[RosterEntry],
+    this: &RosterEntry,
+) -> Result<K3sServer> {
     let settings = &k3s.settings;
     let addresses = |authority: &str| {
         resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip())
     };
     let url = fixed_server(settings).and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
     let named = Vec::from_iter(url.iter().flat_map(|url| addresses(&url.host)));
-    let is_named =
-        |board: &Board| addresses(&board.authority(0)).any(|address| named.contains(&address));
+    let is_named = |board: &RosterEntry| {
+        addresses(&board.authority(0)).any(|address| named.contains(&address))
+    };
     let value = |name| {
         Vec::from_iter(settings.list(name, None).iter().map(|setting| setting.value.as_str()))
             .join(",")
@@ -227,7 +235,12 @@ pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
     ))
 }
 
-fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report) -> Result<()> {
+fn check_switch(
+    node: &Node,
+    boards: &[RosterEntry],
+    this: &RosterEntry,
+    report: &mut Report,
+) -> Result<()> {
     let (_, proposal) = propose(node)?;
     report.undecided_place = etcd_duties::undecided_place(&node.service, &node.k3s.settings)?;
     report.points = proposal.points();
@@ -242,7 +255,9 @@ fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report
         board_of,
     )?);
     let used = Vec::from_iter(
-        view.members.iter().filter_map(|(_, board)| Board::parse(board.trim_matches('\'')).ok()),
+        view.members
+            .iter()
+            .filter_map(|(_, board)| RosterEntry::parse(board.trim_matches('\'')).ok()),
     );
     let used = Vec::from_iter(
         used.iter().flat_map(|board| resolve(&board.authority(0)).unwrap_or_default()),

@@ -8,7 +8,7 @@ use bramble_core::backup::{Destination, Identities, Ledger, is_missing, read_hea
 use super::adapt::Description;
 use crate::board::model::k3s::Tokens;
 use crate::board::model::k3s::installation::host_name;
-use crate::board::model::pki::roster::{Board, PEER_PORT};
+use crate::board::model::pki::roster::{PEER_PORT, RosterEntry};
 use crate::board::model::prerequisites::unmounted;
 use crate::board::model::remote::membership::is_local;
 use crate::board::model::service::k3s;
@@ -94,7 +94,7 @@ pub fn for_this_board(
     if let (None, Some(earlier)) = (&description.k3s, earlier) {
         description = earlier.any_server_or(description);
     }
-    let is_here = |board: &Board| is_local(&board.authority(PEER_PORT)) == Ok(true);
+    let is_here = |board: &RosterEntry| is_local(&board.authority(PEER_PORT)) == Ok(true);
     let here = description.service.roster().into_iter().find(is_here).map(|board| board.name);
     let recorded_host = description.k3s.as_ref().and_then(|record| record.host_name.as_ref());
     let is_single = description.k3s.as_ref().is_some_and(|record| record.is_single);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::variables;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::KeyPolicy;
 use crate::board::model::volumes::awaited::Awaited;
@@ -83,7 +83,7 @@ impl ServiceRecord {
                 .boards
                 .iter()
                 .flat_map(|(roster, _)| &roster.boards)
-                .map(Board::argument)
+                .map(RosterEntry::argument)
                 .collect(),
             board: service.boards.as_ref().map(|(_, this)| this.name.clone()),
             awaits_volumes: Awaited::read().is_some(),
@@ -113,7 +113,7 @@ impl ServiceRecord {
     }
 
     /// The valid ones among the boards.
-    pub fn roster(&self) -> Vec<Board> {
-        self.boards.iter().filter_map(|text| Board::parse(text).ok()).collect()
+    pub fn roster(&self) -> Vec<RosterEntry> {
+        self.boards.iter().filter_map(|text| RosterEntry::parse(text).ok()).collect()
     }
 }

@@ -15,7 +15,7 @@ use super::datastore::{self, Datastore};
 use super::drop_in::{self, DropIn};
 use super::token::{Token, Tokens};
 use crate::board::machine::environment;
-use crate::board::model::pki::roster::{Board, CLIENT_PORT};
+use crate::board::model::pki::roster::{CLIENT_PORT, RosterEntry};
 use crate::board::model::service::{Service, Unit, UnitState, k3s};
 use crate::terminal::Result;
 
@@ -186,7 +186,7 @@ pub fn host_name() -> String {
 }
 
 /// Whether `url` is the client URL of this board or of one of `boards`.
-pub fn names_a_board(url: &str, boards: &[&Board]) -> bool {
+pub fn names_a_board(url: &str, boards: &[&RosterEntry]) -> bool {
     let Ok(url) = Url::parse(url.trim_end_matches('/')) else { return false };
     if url.scheme.unix() || url.port() != CLIENT_PORT.to_string() {
         return false;

@@ -18,7 +18,7 @@ use rcgen::{
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::roster::Board;
+use super::roster::RosterEntry;
 use crate::board::machine::folder::{
     self, CA_CERT, CA_KEY, CLIENT_CERT, CLIENT_KEY, MEMBER_CERT, MEMBER_KEY, REVOKED,
 };
@@ -74,7 +74,7 @@ impl Authority {
     }
 
     /// Writes a board's keys and certificates into `dir`.
-    pub fn issue(&self, board: &Board, dir: &Path, issuance: &Issuance<'_>) -> Result<()> {
+    pub fn issue(&self, board: &RosterEntry, dir: &Path, issuance: &Issuance<'_>) -> Result<()> {
         let mut hosts = board.addresses.clone();
         for host in [&board.name.to_ascii_lowercase(), "localhost", "127.0.0.1", "::1"] {
             if !hosts.iter().any(|known| known == host) {

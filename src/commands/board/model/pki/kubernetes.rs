@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use super::roster::{Board, CLIENT_PORT};
+use super::roster::{CLIENT_PORT, RosterEntry};
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, NOTICE};
 use crate::terminal::Result;
 
@@ -47,13 +47,13 @@ pub enum Endpoints {
 impl Endpoints {
     /// Go's resolver has no mDNS, so a board with only `.local` names is left out, and the own
     /// member takes its place.
-    pub fn urls(self, boards: &[Board]) -> Vec<String> {
-        let url = |board: &Board| {
+    pub fn urls(self, boards: &[RosterEntry]) -> Vec<String> {
+        let url = |board: &RosterEntry| {
             let address = board.addresses.iter().find(|address| !address.ends_with(".local"))?;
-            Some(Board { addresses: vec![address.clone()], ..board.clone() }.url(CLIENT_PORT))
+            Some(RosterEntry { addresses: vec![address.clone()], ..board.clone() }.url(CLIENT_PORT))
         };
         // A replacement reorders the roster, and k3s restarts at any change of its endpoints.
-        let mut sorted: Vec<&Board> = boards.iter().collect();
+        let mut sorted: Vec<&RosterEntry> = boards.iter().collect();
         sorted.sort_by_key(|board| &board.name);
         let urls: Vec<String> = sorted.iter().copied().filter_map(url).collect();
         match self {
@@ -71,7 +71,12 @@ impl Endpoints {
 
 /// Writes `k3s.yaml` and `kubeadm.yaml` into `dir`, for a server that has its certificates in
 /// `installed`.
-pub fn write(dir: &Path, installed: &str, endpoints: Endpoints, boards: &[Board]) -> Result<()> {
+pub fn write(
+    dir: &Path,
+    installed: &str,
+    endpoints: Endpoints,
+    boards: &[RosterEntry],
+) -> Result<()> {
     let urls = endpoints.urls(boards);
     let [ca, cert, key] =
         [CA_CERT, CLIENT_CERT, CLIENT_KEY].map(|name| format!("{installed}/{name}"));

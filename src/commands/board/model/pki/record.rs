@@ -34,7 +34,7 @@ use std::path::Path;
 
 use bramble_core::net::tls::key_list::KeyList;
 
-use super::roster::{Board, Roster, RosterFile};
+use super::roster::{Roster, RosterEntry, RosterFile};
 use crate::board::machine::folder::{self, HISTORY, ISSUED, REVOKED, ROSTER};
 use crate::terminal::{Result, failure};
 
@@ -55,13 +55,15 @@ pub struct Record {
 
 impl Record {
     /// Reads the copy in `dir`. If that is a board's folder, it also returns that board.
-    pub fn read(dir: &Path) -> Result<(Record, Option<Board>)> {
+    pub fn read(dir: &Path) -> Result<(Record, Option<RosterEntry>)> {
         Record::assemble(RosterFile::read(dir)?, |name| read_list(&dir.join(name)))
     }
 
     /// Like [`Record::read`], for the texts of another board's files. That of a missing file is
     /// blank.
-    pub fn parse(text_of: &dyn Fn(&str) -> String) -> Result<(Record, Option<Board>), String> {
+    pub fn parse(
+        text_of: &dyn Fn(&str) -> String,
+    ) -> Result<(Record, Option<RosterEntry>), String> {
         let roster = RosterFile::parse(&text_of(ROSTER))
             .map_err(|why| format!("cannot use its {ROSTER}: {why}"))?;
         Record::assemble(roster, |name| match text_of(name).trim() {
@@ -73,7 +75,7 @@ impl Record {
     fn assemble<E>(
         file: RosterFile,
         list: impl Fn(&str) -> Result<KeyList, E>,
-    ) -> Result<(Record, Option<Board>), E> {
+    ) -> Result<(Record, Option<RosterEntry>), E> {
         let RosterFile { roster, this, generation } = file;
         Ok((
             Record {
@@ -136,7 +138,7 @@ impl Record {
         let entry = newest_first(boards).into_iter().find_map(|record| record.roster.get(name));
         entry.is_some_and(|board| {
             self.roster
-                .push(Board { is_founder: false, replaces: Vec::new(), ..board.clone() })
+                .push(RosterEntry { is_founder: false, replaces: Vec::new(), ..board.clone() })
                 .is_ok()
         })
     }

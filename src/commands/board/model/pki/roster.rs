@@ -9,7 +9,7 @@
 //! pi4=pi4.local replaces=pi3
 //! ```
 //!
-//! Names and addresses end up in paths, unit files, shell commands and YAML. [`Board::parse`]
+//! Names and addresses end up in paths, unit files, shell commands and YAML. [`RosterEntry::parse`]
 //! admits only host names and IP addresses, which need no escaping in any of them.
 
 use std::fmt::Write as _;
@@ -34,7 +34,7 @@ const MAX_COUNT: usize = 32;
 
 /// A machine that runs one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Board {
+pub struct RosterEntry {
     /// The name of the member and of its folder.
     pub name: String,
     /// Host names or IP addresses, at least one. URLs use the first, and the certificate has all.
@@ -50,7 +50,7 @@ pub struct Board {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     /// In the order in which they were added.
-    pub boards: Vec<Board>,
+    pub boards: Vec<RosterEntry>,
 }
 
 /// The contents of the file.
@@ -58,22 +58,22 @@ pub struct Roster {
 pub struct RosterFile {
     pub roster: Roster,
     /// The board whose folder holds the file. `None` in the CA's directory.
-    pub this: Option<Board>,
+    pub this: Option<RosterEntry>,
     /// Counts the moves, removals and revocations. A folder with a lower generation is outdated.
     pub generation: u64,
 }
 
-impl Board {
+impl RosterEntry {
     /// Parses `NAME` or `NAME=ADDRESS[,ADDRESS...]`.
-    pub fn parse(text: &str) -> Result<Board, String> {
+    pub fn parse(text: &str) -> Result<RosterEntry, String> {
         let (name, addresses) = text.split_once('=').unwrap_or((text, text));
-        if !Board::is_name(name) {
+        if !RosterEntry::is_name(name) {
             return Err(format!(
                 "{} is not a valid board name: use a host name of up to 64 characters",
                 quote(name)
             ));
         }
-        let mut board = Board {
+        let mut board = RosterEntry {
             name: name.to_owned(),
             addresses: Vec::new(),
             is_founder: false,
@@ -97,7 +97,7 @@ impl Board {
         is_host_name(text) && text.len() <= MAX_NAME_BYTES && !is_reserved
     }
 
-    /// The board as [`Board::parse`] reads it.
+    /// The board as [`RosterEntry::parse`] reads it.
     pub(crate) fn argument(&self) -> String {
         format!("{}={}", self.name, self.addresses.join(","))
     }
@@ -149,7 +149,7 @@ pub(crate) fn parse_address(text: &str) -> Result<String, String> {
 
 impl Roster {
     /// Appends a board whose name and addresses no other board has.
-    pub fn push(&mut self, board: Board) -> Result<(), String> {
+    pub fn push(&mut self, board: RosterEntry) -> Result<(), String> {
         if self.boards.len() == MAX_COUNT {
             return Err(format!("a cluster has at most {MAX_COUNT} boards"));
         }
@@ -174,22 +174,22 @@ impl Roster {
     }
 
     /// The board with this name.
-    pub fn get(&self, name: &str) -> Option<&Board> {
+    pub fn get(&self, name: &str) -> Option<&RosterEntry> {
         self.boards.iter().find(|board| board.name == name)
     }
 
     /// Joins one text per board with `separator`.
-    pub fn join(&self, separator: &str, text: &dyn Fn(&Board) -> String) -> String {
+    pub fn join(&self, separator: &str, text: &dyn Fn(&RosterEntry) -> String) -> String {
         self.boards.iter().map(text).collect::<Vec<_>>().join(separator)
     }
 
     /// The text of the file, for the folder of `this` board or for the CA's directory.
-    pub fn to_text(&self, this: Option<&Board>, generation: u64) -> String {
+    pub fn to_text(&self, this: Option<&RosterEntry>, generation: u64) -> String {
         let mut text = format!("{MAGIC} 2\ngeneration {generation}\n");
         if let Some(this) = this {
             _ = writeln!(text, "this {}", this.name);
         }
-        for Board { name, addresses, is_founder, replaces } in &self.boards {
+        for RosterEntry { name, addresses, is_founder, replaces } in &self.boards {
             _ = write!(
                 text,
                 "{name}={}{}",
@@ -261,8 +261,8 @@ impl RosterFile {
     }
 }
 
-fn parse_board_line(words: &[&str]) -> Result<Board, String> {
-    let mut board = Board::parse(words[0])?;
+fn parse_board_line(words: &[&str]) -> Result<RosterEntry, String> {
+    let mut board = RosterEntry::parse(words[0])?;
     for &word in &words[1..] {
         match word.strip_prefix("replaces=") {
             Some(dead) if is_host_name(dead) => board.replaces.push(dead.to_owned()),

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use super::membership::has_address;
 use super::ssh::{SSH_FAILED, Ssh, watch_for_changed_key};
 use super::version::{self, OWN_RELEASE};
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::terminal::{CommandError, RELAYED_QUESTION, Result, ask, failure, has_terminal};
 
 /// Starts the agent's first line, and precedes its release. Both ends must have the same one.
@@ -75,7 +75,7 @@ pub struct AgentLink {
 
 impl AgentLink {
     /// Starts an agent as root on `board`, without ssh if that is this machine.
-    pub fn open(ssh: &Ssh, board: &Board) -> Result<AgentLink> {
+    pub fn open(ssh: &Ssh, board: &RosterEntry) -> Result<AgentLink> {
         let link = if board.addresses.iter().any(|address| has_address(address)) {
             let mut shell = Command::new("sh");
             shell.args(["-c", &launcher(Privilege::Root)]);
@@ -96,7 +96,11 @@ impl AgentLink {
     /// Like [`AgentLink::connect`], at the address of `board`. If ssh fails there, this tries the
     /// board's name, which may have settings in ssh's configuration or lead to another network. If
     /// the name leads to the machine with the address, all later connections use it.
-    pub fn search(ssh: &Ssh, board: &Board, privilege: Privilege) -> Result<AgentLink, LinkError> {
+    pub fn search(
+        ssh: &Ssh,
+        board: &RosterEntry,
+        privilege: Privilege,
+    ) -> Result<AgentLink, LinkError> {
         let address = &board.addresses[0];
         let at_address = AgentLink::connect(ssh, address, privilege);
         // After a changed key, ssh may not know the name yet, and would then accept that key.

@@ -18,7 +18,7 @@ use bramble_core::pb::etcdserverpb::{
     MemberUpdateRequest, ResponseHeader, StatusRequest,
 };
 
-use crate::board::model::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
+use crate::board::model::pki::roster::{CLIENT_PORT, PEER_PORT, Roster, RosterEntry};
 use crate::board::{CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::client::{Client, Endpoint, Failure, Options};
 use crate::terminal::{Result, failure};
@@ -148,7 +148,7 @@ impl Others {
     }
 
     /// Asks every board but `this` one, until one responds with a quorum.
-    pub fn find(roster: &Roster, this: &Board, tls: &Tls) -> Others {
+    pub fn find(roster: &Roster, this: &RosterEntry, tls: &Tls) -> Others {
         let mut problems = Vec::new();
         for board in roster.boards.iter().filter(|board| board.name != this.name) {
             match is_listening(&board.authority(PEER_PORT)) {
@@ -173,12 +173,12 @@ impl Quorum {
     }
 
     /// Makes `this` board, which has no store, a member that has not started yet.
-    pub fn admit(&mut self, roster: &Roster, this: &Board) -> Result<()> {
+    pub fn admit(&mut self, roster: &Roster, this: &RosterEntry) -> Result<()> {
         self.converge(&|members| admission_step(roster, this, members))
     }
 
     /// Makes the running member `id` of `this` board a voter that other boards can reach.
-    pub fn complete(&mut self, this: &Board, id: u64) -> Result<()> {
+    pub fn complete(&mut self, this: &RosterEntry, id: u64) -> Result<()> {
         self.converge(&|members| match members.iter().find(|member| member.id == id) {
             Some(member) if member.is_learner => Ok(Some(MemberChange::Promote(id))),
             Some(member) if members.len() == 1 => Ok(peer_url_step(member, this)),
@@ -300,7 +300,7 @@ fn announce(step: &MemberChange) -> Result<()> {
 
 /// Gives a single member the peer URL of its board. The package's default, `http://localhost:2380`,
 /// reaches no other board.
-fn peer_url_step(member: &Member, board: &Board) -> Option<MemberChange> {
+fn peer_url_step(member: &Member, board: &RosterEntry) -> Option<MemberChange> {
     let url = board.url(PEER_PORT);
     (member.peer_ur_ls != [url.as_str()]).then_some(MemberChange::SetPeerUrl(member.id, url))
 }
@@ -309,7 +309,7 @@ fn peer_url_step(member: &Member, board: &Board) -> Option<MemberChange> {
 /// yet.
 pub fn admission_step(
     roster: &Roster,
-    this: &Board,
+    this: &RosterEntry,
     members: &[Member],
 ) -> Result<Option<MemberChange>> {
     if let [only] = members {
@@ -358,8 +358,8 @@ mod tests {
     /// The next step for the board `c`.
     fn step(replaces: &[&str], members: &[Member]) -> Result<Option<MemberChange>, String> {
         let roster =
-            Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
-        let this = Board {
+            Roster { boards: ["a", "b", "c"].map(|name| RosterEntry::parse(name).unwrap()).into() };
+        let this = RosterEntry {
             replaces: replaces.iter().map(|&name| name.into()).collect(),
             ..roster.boards[2].clone()
         };

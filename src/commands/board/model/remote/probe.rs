@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::membership::{REQUEST_TIMEOUT, client, describe, is_listening};
 use crate::board::model::pki::record::Record;
-use crate::board::model::pki::roster::{Board, CLIENT_PORT, Roster};
+use crate::board::model::pki::roster::{CLIENT_PORT, Roster, RosterEntry};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
 use crate::client::{Client, block_on, timeout_after};
 
@@ -50,7 +50,7 @@ impl Target {
     }
 
     /// The member on `board`.
-    pub fn of(board: &Board) -> Target {
+    pub fn of(board: &RosterEntry) -> Target {
         Target { name: board.name.clone(), url: board.url(CLIENT_PORT) }
     }
 }
@@ -103,7 +103,7 @@ pub fn local(tls: &Tls) -> Result<Probe, String> {
 }
 
 /// Whether the member `id` responds at the address of `board`.
-pub fn is_at(id: u64, board: &Board, tls: &Tls) -> bool {
+pub fn is_at(id: u64, board: &RosterEntry, tls: &Tls) -> bool {
     status(&Target::of(board), tls)
         .is_ok_and(|status| status.header.unwrap_or_default().member_id == id)
 }

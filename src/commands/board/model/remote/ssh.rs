@@ -12,7 +12,7 @@ use bramble_core::escape::{self, is_plain_word};
 use bramble_core::go::quote;
 
 use crate::board::machine::folder;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::terminal::{Result, misuse};
 
 /// The exit code with which `ssh` reports its own failure.
@@ -53,7 +53,7 @@ impl Ssh {
     }
 
     /// Makes all later connections to the address of `board` use its name.
-    pub(super) fn use_name(&self, board: &Board) {
+    pub(super) fn use_name(&self, board: &RosterEntry) {
         self.aliases.borrow_mut().insert(board.addresses[0].clone(), board.name.clone());
     }
 

@@ -18,7 +18,7 @@ use bramble_core::host::{OsRandom, Random as _};
 use bramble_core::pb::etcdserverpb::StatusResponse;
 
 use super::pki::certificates;
-use super::pki::roster::{Board, CLIENT_PORT, Roster, RosterFile};
+use super::pki::roster::{CLIENT_PORT, Roster, RosterEntry, RosterFile};
 use super::remote::probe::{self, Probe, Target};
 use crate::board::machine::folder::{
     CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER,
@@ -44,7 +44,7 @@ pub struct Service {
     /// The service's variables, each with its last value.
     pub environment: Vec<(String, String)>,
     /// The cluster's boards and this one, if `cluster install` has run here.
-    pub boards: Option<(Roster, Board)>,
+    pub boards: Option<(Roster, RosterEntry)>,
     /// The board's client certificate, if it has one.
     pub tls: Tls,
     /// The settings of `close` and `k3s switch`.

@@ -3,13 +3,13 @@
 
 use super::{Command, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::remote::version;
 use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {
     /// The machine at a board's address.
-    pub(super) fn machine(&self, board: &Board) -> Option<&'a Machine> {
+    pub(super) fn machine(&self, board: &RosterEntry) -> Option<&'a Machine> {
         self.survey.get(&board.addresses[0])
     }
 
@@ -162,7 +162,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Fails unless the machine at the address of `board` can take its folder.
-    pub(super) fn check_target(&self, board: &Board) -> Result<()> {
+    pub(super) fn check_target(&self, board: &RosterEntry) -> Result<()> {
         let name = &board.name;
         let address = &board.addresses[0];
         match self.machine(board) {

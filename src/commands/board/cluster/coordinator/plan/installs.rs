@@ -6,11 +6,11 @@
 
 use super::{Install, OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::Machine;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 
 impl Planner<'_> {
     /// Appends the install of a board that the operator has named.
-    pub(super) fn install(&mut self, board: &Board) -> &mut Install {
+    pub(super) fn install(&mut self, board: &RosterEntry) -> &mut Install {
         let board = board.clone();
         self.rollout.installs.push(Install {
             board,
@@ -58,7 +58,7 @@ impl Planner<'_> {
         for board in record.roster.boards.iter().filter(|board| !joined.contains(&board.name)) {
             let card = self.card(&board.name);
             let is_behind = card.is_none_or(|card| {
-                let lacks = |board: &Board| {
+                let lacks = |board: &RosterEntry| {
                     card.record
                         .roster
                         .get(&board.name)
@@ -123,7 +123,7 @@ impl Planner<'_> {
     }
 
     /// Whether the machine at the board's address may be sent its folder. If not, this reports why.
-    fn may_get_keys(&mut self, board: &Board) -> bool {
+    fn may_get_keys(&mut self, board: &RosterEntry) -> bool {
         let name = &board.name;
         let address = &board.addresses[0];
         let directory = &self.rollout.directory;

@@ -19,24 +19,24 @@ mod setup;
 use bramble_core::status;
 
 use super::facts::{Card, Directory, Survey};
-use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Roster, RosterEntry};
 use crate::terminal::{CommandError, Result, misuse};
 
 /// A command with its arguments.
 #[derive(Clone, Debug)]
 pub enum Command {
-    Init(Vec<Board>),
+    Init(Vec<RosterEntry>),
     /// Has addresses at which to find the cluster.
     NewCa(Vec<String>),
     /// Has such addresses too, beyond the directory's.
     Sync(Vec<String>),
     Renew,
-    Add(Vec<Board>),
+    Add(Vec<RosterEntry>),
     Replace {
         dead: String,
-        successor: Option<Board>,
+        successor: Option<RosterEntry>,
     },
-    Move(Vec<Board>),
+    Move(Vec<RosterEntry>),
     Remove(Vec<String>),
     Revoke {
         name: String,
@@ -53,9 +53,9 @@ pub struct Rollout {
     pub renewed: Vec<String>,
     pub installs: Vec<Install>,
     /// The removed boards, whose service is disabled last.
-    pub disabled: Vec<Board>,
+    pub disabled: Vec<RosterEntry>,
     /// Those of them whose folder gets a new client key. Only a Kubernetes server installs it.
-    pub servers: Vec<Board>,
+    pub servers: Vec<RosterEntry>,
     /// The boards that get no folder, because their new cards need `replace`.
     pub to_replace: Vec<String>,
     /// Sentences for the operator.
@@ -73,7 +73,7 @@ pub struct Rollout {
 /// Copies a board's folder to it, and runs `cluster install` with these flags.
 #[derive(Debug)]
 pub struct Install {
-    pub board: Board,
+    pub board: RosterEntry,
     pub new_cluster: bool,
     pub no_wait: bool,
     pub remove: Vec<String>,
@@ -141,8 +141,8 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
 
 impl Command {
     /// The boards with which the survey starts.
-    pub fn boards<'a>(&'a self, directory: &'a Directory) -> Vec<&'a Board> {
-        let mut boards: Vec<&Board> = directory.record.roster.boards.iter().collect();
+    pub fn boards<'a>(&'a self, directory: &'a Directory) -> Vec<&'a RosterEntry> {
+        let mut boards: Vec<&RosterEntry> = directory.record.roster.boards.iter().collect();
         match self {
             Command::Init(named) | Command::Add(named) | Command::Move(named) => {
                 boards.retain(|board| named.iter().all(|new| new.name != board.name));

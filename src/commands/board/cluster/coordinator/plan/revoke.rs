@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{OnFailure, Planner, Rollout};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::model::pki::client_folder::folder_name;
-use crate::board::model::pki::roster::Board;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {
@@ -145,7 +145,7 @@ impl Planner<'_> {
     }
 
     /// Revokes the keys of a board that keeps its card.
-    fn revoke_copy(&mut self, board: &Board) -> Result<()> {
+    fn revoke_copy(&mut self, board: &RosterEntry) -> Result<()> {
         self.check_target(board)?;
         self.revoke_card(&board.name)?;
         self.rollout.directory.vacant.remove(&board.name);

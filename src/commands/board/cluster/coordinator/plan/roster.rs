@@ -2,13 +2,13 @@
 
 use super::{OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::Machine;
-use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Roster, RosterEntry};
 use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {
     /// Adds boards. One that the roster already lists with the same addresses gets new
     /// certificates.
-    pub(super) fn add(&mut self, boards: &[Board]) -> Result<()> {
+    pub(super) fn add(&mut self, boards: &[RosterEntry]) -> Result<()> {
         self.check_some_are_reachable(&[])?;
         self.check_has_quorum()?;
         for board in boards {
@@ -28,7 +28,7 @@ impl Planner<'_> {
     ///
     /// The new card joins before the others learn of the revocation, so that one of them being down
     /// cannot delay the return of a voter.
-    pub(super) fn replace(&mut self, dead: &str, successor: Option<&Board>) -> Result<()> {
+    pub(super) fn replace(&mut self, dead: &str, successor: Option<&RosterEntry>) -> Result<()> {
         self.check_some_are_reachable(&[dead.to_owned()])?;
         self.check_has_quorum()?;
         let board = self.give_place(dead, successor)?;
@@ -55,7 +55,7 @@ impl Planner<'_> {
     }
 
     /// Gives boards new addresses. They keep their keys.
-    pub(super) fn move_boards(&mut self, boards: &[Board]) -> Result<()> {
+    pub(super) fn move_boards(&mut self, boards: &[RosterEntry]) -> Result<()> {
         let mut moved = Roster::default();
         boards.iter().try_for_each(|board| moved.push(board.clone())).map_err(misuse)?;
         if let Some(unknown) = boards.iter().find(|board| self.roster().get(&board.name).is_none())
@@ -66,7 +66,7 @@ impl Planner<'_> {
         let roster = &mut self.rollout.directory.record.roster;
         for old in std::mem::take(&mut roster.boards) {
             let addresses = moved.get(&old.name).unwrap_or(&old).addresses.clone();
-            roster.push(Board { addresses, ..old }).map_err(misuse)?;
+            roster.push(RosterEntry { addresses, ..old }).map_err(misuse)?;
         }
         boards
             .iter()
@@ -88,7 +88,7 @@ impl Planner<'_> {
     pub(super) fn remove(&mut self, names: &[String]) -> Result<()> {
         let directory = &self.rollout.directory;
         if let Some(unknown) = names.iter().find(|name| {
-            !(directory.knows_board(name) || Board::is_name(name) && self.is_member(name))
+            !(directory.knows_board(name) || RosterEntry::is_name(name) && self.is_member(name))
         }) {
             return Err(self.unknown_board(unknown));
         }
@@ -109,7 +109,7 @@ impl Planner<'_> {
                 .find(|board| board.name == *name)
                 .cloned()
         };
-        let removed: Vec<Board> = names.iter().filter_map(entry).collect();
+        let removed: Vec<RosterEntry> = names.iter().filter_map(entry).collect();
         // A removed board may never have removed the members that it was to replace.
         let replaced = removed
             .iter()
@@ -155,9 +155,13 @@ impl Planner<'_> {
 
     /// Puts `successor`, or a board with the same name and addresses, in the place of `dead`.
     /// Returns that board.
-    pub(super) fn give_place(&mut self, dead: &str, successor: Option<&Board>) -> Result<Board> {
+    pub(super) fn give_place(
+        &mut self,
+        dead: &str,
+        successor: Option<&RosterEntry>,
+    ) -> Result<RosterEntry> {
         // An earlier run may already have put the successor in the roster.
-        let is_successor = |board: &Board| {
+        let is_successor = |board: &RosterEntry| {
             successor.is_some_and(|new| new.name == board.name)
                 && board.replaces.iter().any(|name| name == dead)
         };
@@ -168,7 +172,7 @@ impl Planner<'_> {
         };
         let old = self.rollout.directory.record.roster.boards.remove(at);
         // The old board may never have removed the members that it was to replace.
-        let mut board = Board {
+        let mut board = RosterEntry {
             is_founder: false,
             replaces: old.replaces.clone(),
             ..successor.cloned().unwrap_or(old)
@@ -186,7 +190,7 @@ impl Planner<'_> {
 
     /// Appends a board. Its name stands for a live member from now on, so no other board may remove
     /// that member.
-    fn push(&mut self, board: Board) -> Result<()> {
+    fn push(&mut self, board: RosterEntry) -> Result<()> {
         if self.rollout.directory.knows_client(&board.name) {
             return Err(misuse(format!("{} is the name of a client", board.name))
                 .hint("give the board another name"));
@@ -199,7 +203,7 @@ impl Planner<'_> {
     }
 
     /// Gives a new card its certificates and its folder.
-    fn join(&mut self, board: &Board) {
+    fn join(&mut self, board: &RosterEntry) {
         self.rollout.directory.vacant.remove(&board.name);
         self.rollout.renewed.push(board.name.clone());
         self.install(board).is_new = true;
@@ -207,7 +211,7 @@ impl Planner<'_> {
 
     /// Disables the service of a removed board, unless its card is revoked or another board has its
     /// address.
-    fn disable(&mut self, board: Board) {
+    fn disable(&mut self, board: RosterEntry) {
         let name = &board.name;
         if self.rollout.directory.vacant.contains(name) {
             return;
@@ -225,7 +229,7 @@ impl Planner<'_> {
 
     /// Whether the card of `board` is at its address, and has a key that no member refuses yet. The
     /// directory cannot tell, because an interrupted run has already revoked that key there.
-    fn has_accepted_card(&self, board: &Board) -> bool {
+    fn has_accepted_card(&self, board: &RosterEntry) -> bool {
         let is_accepted = |key| self.cards.iter().all(|card| !card.record.revoked.contains(key));
         self.machine(board).and_then(Machine::card).is_some_and(|card| {
             self.rollout.directory.owns(card)
@@ -235,6 +239,6 @@ impl Planner<'_> {
     }
 }
 
-fn names(boards: &[Board]) -> Vec<String> {
+fn names(boards: &[RosterEntry]) -> Vec<String> {
     boards.iter().map(|board| board.name.clone()).collect()
 }

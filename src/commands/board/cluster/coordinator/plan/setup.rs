@@ -13,7 +13,7 @@ use bramble_core::plural::counted;
 use super::{OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::model::pki::client_folder::folder_name;
-use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Roster, RosterEntry};
 use crate::terminal::{Result, failure, misuse};
 
 /// The owner of a replaced CA's key in the list of revoked keys. No folder has this name.
@@ -21,13 +21,14 @@ const FORMER_CA: &str = "former_ca";
 
 impl Planner<'_> {
     /// Creates the roster. Given the same boards again, it only repeats the installs.
-    pub(super) fn init(&mut self, boards: &[Board]) -> Result<()> {
+    pub(super) fn init(&mut self, boards: &[RosterEntry]) -> Result<()> {
         let mut roster = Roster::default();
         boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
         let existing = &self.roster().boards;
         // A replacement reorders the roster, and marks its board.
-        let is_named =
-            |old: &Board| roster.get(&old.name).is_some_and(|new| new.addresses == old.addresses);
+        let is_named = |old: &RosterEntry| {
+            roster.get(&old.name).is_some_and(|new| new.addresses == old.addresses)
+        };
         let is_same = existing.len() == boards.len() && existing.iter().all(is_named);
         if !existing.is_empty() && !is_same {
             return Err(failure("the directory has other boards, and init overwrites nothing")
@@ -80,7 +81,7 @@ impl Planner<'_> {
     /// Installs the new CA on the boards that still have their stores. The lost directory may have
     /// been on another's dead card.
     pub(super) fn new_ca(&mut self) -> Result<()> {
-        let has_new_card = |board: &&Board| {
+        let has_new_card = |board: &&RosterEntry| {
             matches!(self.machine(board), Some(Machine::Standalone { keys: Some(_) }))
                 && self.card(&board.name).is_none()
         };
@@ -139,7 +140,7 @@ impl Planner<'_> {
 
     /// If no board has a folder yet, lets the one with the data go first and found the cluster.
     fn choose_founder(&mut self) -> Result<()> {
-        let keys = |board: &Board| match self.machine(board)? {
+        let keys = |board: &RosterEntry| match self.machine(board)? {
             Machine::Standalone { keys } => Some(*keys),
             Machine::Installed(card) => (!self.rollout.directory.owns(card)).then_some(None),
             Machine::Unreachable(_) | Machine::OtherRelease(_) => None,
