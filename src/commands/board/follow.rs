@@ -18,9 +18,10 @@ use super::model::k3s::token::Fit;
 use super::report;
 use crate::board::machine::folder::{self, NOTICE};
 use crate::board::machine::paths::{K3S_DROP_IN, RESTART_MARKER};
+use crate::board::model::board::Board;
 use crate::board::model::pki::kubernetes::DEADLINES_COMMENT;
 use crate::board::model::pki::roster::RosterEntry;
-use crate::board::model::service::{Service, k3s};
+use crate::board::model::service::k3s;
 use crate::terminal::{Plan, Result};
 
 /// How long k3s's start is awaited. Its unit has no limit.
@@ -41,8 +42,8 @@ enum Channel {
 /// Updates k3s's drop-ins, and restarts a running k3s if that changes them. `boards` has the
 /// present and the previous addresses. With `waits`, it returns when k3s is ready, so that servers
 /// restart one at a time.
-pub fn follow(boards: &[&RosterEntry], waits: bool) -> Result<()> {
-    let installation @ Installation { role, settings, drop_in, .. } = &Installation::read()?;
+pub fn follow(board: &Board, boards: &[&RosterEntry], waits: bool) -> Result<()> {
+    let Installation { role, settings, drop_in, .. } = board.k3s()?;
     let own = drop_in.origin();
     let origin = settings.origin(ENDPOINT);
     let uses_variables = drop_in.selects_by_variable(settings);
@@ -54,7 +55,7 @@ pub fn follow(boards: &[&RosterEntry], waits: bool) -> Result<()> {
     // An endpoint overrides both settings, which the servers of the store's cluster may have from
     // their time with etcd.
     let wants_etcd = ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some())
-        && !has_stores_token(installation);
+        && !has_stores_token(board);
     let has_other_plans = origin.is_some() || wants_etcd;
     // The deadlines of the elections have no variables.
     let needs_config = matches!(role, Role::Server(_))
@@ -63,7 +64,7 @@ pub fn follow(boards: &[&RosterEntry], waits: bool) -> Result<()> {
         match choose(role, &datastore, uses_variables && !needs_config, has_other_plans) {
             Channel::Config => (drop_in.with_folder()?, &*drop_in.path),
             Channel::Variables => (drop_in.with_folder_variables()?, Path::new(K3S_DROP_IN)),
-            Channel::Nowhere if origin.is_none() && belongs_to_store(installation) => {
+            Channel::Nowhere if origin.is_none() && belongs_to_store(board) => {
                 (drop_in.with_folder()?, &*drop_in.path)
             }
             Channel::Nowhere => {
@@ -100,17 +101,19 @@ pub fn follow(boards: &[&RosterEntry], waits: bool) -> Result<()> {
 
 /// The plan of [`restart_on_new_store`]. It is empty unless this board has a k3s server that is not
 /// stopped, and can start on the store.
-pub fn restart_plan(service: &Service) -> Plan {
-    let is_attached = Installation::read().is_ok_and(|k3s| {
-        k3s.role.has_process() && State::of(&K3sFacts::ask(&k3s, service)) == State::Switched
+pub fn restart_plan(board: &Board) -> Plan {
+    let is_attached = board.k3s().ok().zip(board.service().ok()).is_some_and(|(k3s, service)| {
+        k3s.role.has_process() && State::of(&K3sFacts::ask(k3s, service)) == State::Switched
     });
     if is_attached { Plan::new(RESTART_NOTICE) } else { Plan::default() }
 }
 
 /// Restarts a k3s that has run on a replaced store, whose caches and keys it still has, and returns
 /// when it is ready. It does nothing if the [`restart_plan`] is empty.
-pub fn restart_on_new_store() -> Result<()> {
-    if restart_plan(&Service::inspect()?).lines.is_empty() {
+pub fn restart_on_new_store(board: &Board) -> Result<()> {
+    let board = board.reinspect();
+    board.service()?;
+    if restart_plan(&board).lines.is_empty() {
         return Ok(());
     }
     println_detail!("Restarting k3s.");
@@ -123,16 +126,16 @@ pub fn restart_on_new_store() -> Result<()> {
 ///
 /// A failure is only a warning: the caller's own job has succeeded, and the step that it prints
 /// next is the remedy.
-pub fn connect() {
-    if let Err(error) = try_connect() {
+pub fn connect(board: &Board) {
+    if let Err(error) = try_connect(&board.reinspect()) {
         println_escaped!("Warning: cannot point k3s at the store: {error}");
     }
 }
 
-fn try_connect() -> Result<()> {
-    let service = Service::inspect()?;
-    let k3s = Installation::read()?;
-    let facts = K3sFacts::ask(&k3s, &service);
+fn try_connect(board: &Board) -> Result<()> {
+    let service = board.service()?;
+    let k3s = board.k3s()?;
+    let facts = K3sFacts::ask(k3s, service);
     let is_shut_out = service.has_loopback_tls()
         && facts.datastore == Datastore::Bramble
         && facts.is_misconnected;
@@ -141,7 +144,7 @@ fn try_connect() -> Result<()> {
     let is_sole_server = if is_new { facts.is_local } else { facts.stops_elections };
     if (is_shut_out || is_new)
         && matches!(facts.role, Role::Server(_) | Role::Absent)
-        && let Some(texts) = k3s.drop_in.with_service(&service, &k3s.settings, is_sole_server)?
+        && let Some(texts) = k3s.drop_in.with_service(service, &k3s.settings, is_sole_server)?
     {
         service.enable()?;
         k3s.drop_in.write(&texts)?;
@@ -151,18 +154,19 @@ fn try_connect() -> Result<()> {
 }
 
 /// Whether an installed server has no data of its own, and has the token of the store's cluster.
-fn belongs_to_store(k3s: &Installation) -> bool {
-    confirmed_facts(k3s).is_some_and(|facts| facts.is_installed() && is_idle_and_fits(&facts))
+fn belongs_to_store(board: &Board) -> bool {
+    confirmed_facts(board).is_some_and(|facts| facts.is_installed() && is_idle_and_fits(&facts))
 }
 
-fn has_stores_token(k3s: &Installation) -> bool {
-    confirmed_facts(k3s).is_some_and(|facts| facts.fit() == Fit::Fits)
+fn has_stores_token(board: &Board) -> bool {
+    confirmed_facts(board).is_some_and(|facts| facts.fit() == Fit::Fits)
 }
 
 /// `None` unless the service itself tells which cluster its store holds.
-fn confirmed_facts(k3s: &Installation) -> Option<K3sFacts> {
-    let service = Service::inspect().ok()?;
-    ask_for_bootstrap(&service).is_ok().then(|| K3sFacts::ask(k3s, &service))
+fn confirmed_facts(board: &Board) -> Option<K3sFacts> {
+    let service = board.service().ok()?;
+    let k3s = board.k3s().ok()?;
+    ask_for_bootstrap(service).is_ok().then(|| K3sFacts::ask(k3s, service))
 }
 
 fn is_idle_and_fits(facts: &K3sFacts) -> bool {

@@ -13,7 +13,7 @@ use bramble_core::escape;
 use super::flags::CommandLine;
 use super::session::given_endpoints;
 use crate::board::model::backups::readable_destination;
-use crate::board::model::service::Service;
+use crate::board::model::board::Board;
 use crate::board::operation::check_target;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Exit, wrap_for};
@@ -163,9 +163,10 @@ fn service_backups(line: &CommandLine) -> Result<(Destination, Requester), Exit>
     if !rustix::process::geteuid().is_root() {
         return Err(unknown("that needs sudo"));
     }
-    let service = Service::inspect().map_err(|exit| unknown(&exit.to_string()))?;
+    let board = Board::inspect();
+    let service = board.service().map_err(|exit| unknown(&exit.to_string()))?;
     Ok((
-        readable_destination(&service),
+        readable_destination(service),
         Requester::of(&service.config, &Ledger::load(&service.config.dirs().member)),
     ))
 }

@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::View;
 use super::decode::{Undecodable, decode};
 use super::names::Name;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::api_server;
 use crate::board::model::k3s::keyring::Keyring;
 use crate::board::operation::check_target;
@@ -36,7 +37,8 @@ impl View {
     /// server stay valid.
     pub(super) fn load_keyring(&self, endpoints: &[String]) {
         if check_target(endpoints).is_ok()
-            && let Some(keyring) = api_server::keyring(endpoints)
+            && let Some(keyring) =
+                api_server::keyring(endpoints, Board::inspect_k3s().ok().as_ref())
         {
             self.keyring.replace(Some(keyring));
         }

@@ -11,7 +11,7 @@ use bramble_core::host::system_time;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::{Store, open_stopped};
 use crate::board::model::backups::carried;
-use crate::board::model::service::Service;
+use crate::board::model::board::Board;
 use crate::board::operation::{self, Kind};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Result, failure, print_lines};
@@ -21,7 +21,8 @@ use crate::terminal::{Result, failure, print_lines};
 pub fn save_stopped(dir: &Path) -> Result<()> {
     // No unfinished command may keep the package from saving the store.
     let _lock = operation::lock(Kind::Backup)?;
-    let service = Service::inspect()?;
+    let board = Board::inspect();
+    let service = board.service()?;
     let config = &service.config;
     let dirs = config.dirs();
     match Store::inspect(config)? {

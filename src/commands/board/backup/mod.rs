@@ -28,6 +28,7 @@ use super::model::lockout;
 use super::model::service::Service;
 use super::model::service::encryption::{CHOICES, Encryption, KeyPolicy};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
+use crate::board::model::board::Board;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
 pub use arguments::BackupArgs;
@@ -41,31 +42,38 @@ impl BackupArgs {
     pub fn run(&self, invocation: &Invocation) -> Result<()> {
         self.check_arguments().map_err(CommandError::unchanged)?;
         let is_change = self.off || self.has_new_settings();
-        operation::run(Kind::Backup, is_change.then(|| self.command()), invocation, |operation| {
-            let service = running_service(operation)?;
-            if is_change {
-                let destination = self.destination(&service)?;
-                // The owner should know this before creating a key for that place.
-                if destination.as_ref().is_some_and(Destination::is_unconfirmed) {
-                    println_escaped!("Warning: {UNCONFIRMED}.");
+        operation::run(
+            Kind::Backup,
+            is_change.then(|| self.command()),
+            invocation,
+            |board, operation| {
+                let board = &with_proven_settings(board, operation)?;
+                let service = board.service()?;
+                if is_change {
+                    let destination = self.destination(service)?;
+                    // The owner should know this before creating a key for that place.
+                    if destination.as_ref().is_some_and(Destination::is_unconfirmed) {
+                        println_escaped!("Warning: {UNCONFIRMED}.");
+                    }
+                    let policy = self.key_policy(service, destination.as_ref(), operation)?;
+                    return self.change(board, destination, policy, operation);
                 }
-                let policy = self.key_policy(&service, destination.as_ref(), operation)?;
-                return self.change(&service, destination, policy, operation);
-            }
-            if let Some(policy) = offer_encryption(&service, operation)? {
-                let destination = installed_destination(&service);
-                return self.change(&service, destination, policy, operation);
-            }
-            let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
-            let plan = if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
-            if operation.agree(&plan)?.is_some() {
-                back_up_now(&service).map_err(|error| {
-                    change::advise(error, installed_destination(&service).as_ref())
-                })
-            } else {
-                Ok(())
-            }
-        })
+                if let Some(policy) = offer_encryption(service, operation)? {
+                    let destination = installed_destination(service);
+                    return self.change(board, destination, policy, operation);
+                }
+                let line = format!("Plan: take a backup in {}.", current_destination(service)?);
+                let plan =
+                    if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
+                if operation.agree(&plan)?.is_some() {
+                    back_up_now(service).map_err(|error| {
+                        change::advise(error, installed_destination(service).as_ref())
+                    })
+                } else {
+                    Ok(())
+                }
+            },
+        )
     }
 
     /// The command line, for any working directory.
@@ -159,11 +167,12 @@ impl BackupArgs {
 
     fn change(
         &self,
-        service: &Service,
+        board: &Board,
         destination: Option<Destination>,
         policy: KeyPolicy,
         operation: &Operation,
     ) -> Result<()> {
+        let service = board.service()?;
         let recipients = policy.recipients().to_owned();
         let needs_key = destination.as_ref().is_some_and(|place| policy.is_undecided(place));
         let is_new_choice = self.no_encryption || recipients != service.recipients();
@@ -191,10 +200,10 @@ impl BackupArgs {
             plan.say(change::describe_log(destination, Some(plan::log_interval(destination))));
         }
         if let Some(Destination::Directory(dir)) = &change.destination {
-            plan.lines.extend(lockout::warning(dir));
+            plan.lines.extend(lockout::warning(dir, board));
         }
         let named = change.destination.as_ref().filter(|_| !self.destination.is_empty());
-        let volumes = named.and_then(|destination| VolumeSetup::inspect(service, destination));
+        let volumes = named.and_then(|destination| VolumeSetup::inspect(board, destination));
         if let Some(volumes) = &volumes {
             volumes.check_none_is_awaited(service)?;
             volumes.describe(&mut plan);
@@ -215,7 +224,7 @@ impl BackupArgs {
                 && !recipients.is_empty()
             {
                 remaining::print_plain_files(destination);
-                remaining::print_plain_k3s_copies();
+                remaining::print_plain_k3s_copies(board);
             }
             volumes.iter().try_for_each(|volumes| volumes.apply(agreement))?;
         }
@@ -239,26 +248,23 @@ fn offer_encryption(service: &Service, operation: &Operation) -> Result<Option<K
     Ok(recipient.map(|key| KeyPolicy::Encrypt(key.to_string())))
 }
 
-/// Inspects the running service, after ending the trial of an interrupted run.
-fn running_service(operation: &Operation) -> Result<Service> {
+/// The board with its running service, after ending the trial of an interrupted run.
+fn with_proven_settings(board: &Board, operation: &Operation) -> Result<Board> {
     // Trial settings may be invalid.
-    let service = Service::inspect().or_else(|_| Service::inspect_directories())?;
+    let service = board.service().or_else(|_| board.directories())?;
     if is_on_trial() {
         let risks = Vec::from_iter(service.quorum_risk());
-        if operation
-            .agree(&Plan {
-                risks,
-                ..Plan::new("Discarding the trial settings of an interrupted run.")
-            })?
-            .is_some()
-        {
-            settings::revert(&service)?;
+        let plan =
+            Plan { risks, ..Plan::new("Discarding the trial settings of an interrupted run.") };
+        if operation.agree(&plan)?.is_some() {
+            settings::revert(service)?;
+            return Ok(board.reinspect());
         }
     } else if !service.found.is_running() {
         return Err(failure("bramble.service takes the backups, and it is not running")
             .hint("run `sudo systemctl start bramble`"));
     }
-    Service::inspect()
+    Ok(board.clone())
 }
 
 fn current_destination(service: &Service) -> Result<Destination> {

@@ -17,10 +17,11 @@ use bramble_core::data_dir::DataDir;
 use super::watcher::{Watcher, unit_paths};
 use crate::board::model::backups::carried::refresh;
 use crate::board::model::backups::k3s_copy;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::datastore::place_tombstone;
 use crate::board::model::k3s::installation::Activity;
-use crate::board::model::k3s::{Installation, K3sFacts, Role};
-use crate::board::model::service::{Service, Unit, k3s};
+use crate::board::model::k3s::{K3sFacts, Role};
+use crate::board::model::service::{Unit, k3s};
 use crate::board::model::volumes::timer;
 use crate::board::operation::pending;
 use crate::board::report::{self, Assessment};
@@ -51,7 +52,9 @@ pub fn follow_change() -> Result<()> {
         return Ok(());
     }
     if std::env::var_os(STOP_VARIABLE).is_some() {
-        k3s_copy::refresh_after_exit(&Service::inspect()?);
+        let board = Board::inspect();
+        board.service()?;
+        k3s_copy::refresh_after_exit(&board);
         return Ok(());
     }
     pending::publish();
@@ -59,10 +62,9 @@ pub fn follow_change() -> Result<()> {
         println_escaped!("Warning: cannot repeat the interrupted backup of the volumes: {error}");
     }
     // This comes first, because only the loop below notices the changes that happen meanwhile.
-    if let Ok(service) = Service::inspect()
-        && service.is_running()
-    {
-        k3s_copy::refresh_or_warn(&service);
+    let board = Board::inspect();
+    if board.service().is_ok_and(|service| service.found.is_running()) {
+        k3s_copy::refresh_or_warn(&board);
     }
     let start = Instant::now();
     let mut is_due = false;
@@ -71,7 +73,7 @@ pub fn follow_change() -> Result<()> {
         // systemd does not watch while this runs, and a file may change after it was read.
         let watcher = Watcher::start(unit_paths());
         let is_unsettled = start.elapsed() < time_to_settle();
-        protect_new_server();
+        protect_new_server(&board.reinspect());
         let report = report::publish();
         let has_changed = refresh(&dirs, None)?;
         if is_due && !has_changed {
@@ -91,14 +93,14 @@ pub fn follow_change() -> Result<()> {
 }
 
 /// Completes a switch that has preceded k3s's installation.
-fn protect_new_server() {
-    let (Ok(k3s), Ok(service)) = (Installation::read(), Service::inspect()) else { return };
+fn protect_new_server(board: &Board) {
+    let (Ok(k3s), Ok(service)) = (board.k3s(), board.service()) else { return };
     let database = k3s.sqlite_path();
     let is_switched = |facts: K3sFacts| {
         facts.runs_on_store() && facts.has_server_settings && facts.unfinished.is_none()
     };
     if database.symlink_metadata().is_err()
-        && is_switched(K3sFacts::ask(&k3s, &service))
+        && is_switched(K3sFacts::ask(k3s, service))
         && let Err(fault) = place_tombstone(&database)
     {
         println_escaped!("Warning: {fault}");

@@ -3,6 +3,7 @@
 use bramble_core::backup::{Destination, K3S_COPIES, log_name};
 
 use crate::board::model::backups::k3s_copy;
+use crate::board::model::board::Board;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
 
@@ -45,9 +46,9 @@ pub fn print_plain_files(destination: &Destination) {
 
 /// Lists the unencrypted snapshots that were set aside in k3s's `server/db`, which the owner's job
 /// goes on copying.
-pub fn print_plain_k3s_copies() {
+pub fn print_plain_k3s_copies(board: &Board) {
     let [plain, _] = K3S_COPIES;
-    for file in k3s_copy::set_aside_dirs().iter().map(|dir| dir.join(plain)) {
+    for file in k3s_copy::set_aside_dirs(board).iter().map(|dir| dir.join(plain)) {
         if file.is_file() {
             println_escaped!("Warning: {} is an unencrypted backup too.", file.display());
         }

@@ -32,6 +32,7 @@ use super::model::service::{Service, remount};
 use super::new_card::{Arrival, Card, EarlierBackups, Incoming, Phase};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use super::report::print_step_after_replacement;
+use crate::board::model::board::Board;
 use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 
@@ -41,7 +42,8 @@ pub use steps::relocate_without_store;
 
 /// `disk` without a directory.
 pub fn show_location() -> Result<()> {
-    let service = Service::inspect()?;
+    let board = Board::inspect();
+    let service = board.service()?;
     println_escaped!("The service keeps its store in {}.", service.config.data_dir.display());
     service.check_disk_is_mounted()?;
     println_lossy!("To move it, name a mounted disk: sudo bramble disk DIR");
@@ -51,8 +53,8 @@ pub fn show_location() -> Result<()> {
 impl DiskArgs {
     /// Runs the command.
     pub fn run(&self, invocation: &Invocation) -> Result<()> {
-        operation::run(Kind::Disk, Some(self.command()), invocation, |operation| {
-            self.change(operation)
+        operation::run(Kind::Disk, Some(self.command()), invocation, |board, operation| {
+            self.change(board, operation)
         })
     }
 
@@ -67,8 +69,8 @@ impl DiskArgs {
         format!("sudo bramble disk {}", location_word(self.dir()))
     }
 
-    fn change(&self, operation: &Operation) -> Result<()> {
-        let service = Service::inspect()?;
+    fn change(&self, board: &Board, operation: &Operation) -> Result<()> {
+        let service = board.service()?;
         service.check_uses_variables()?;
         if service.config.wal_dir.is_some() || service.config.dirs().wal.is_symlink() {
             return Err(failure(
@@ -77,13 +79,13 @@ impl DiskArgs {
         }
         let place = StoreDir::resolve(&lossless::path(self.dir()))?;
         if place.is(&service.config.data_dir) {
-            stay(&service, &place, operation)?;
+            stay(board, &place, operation)?;
             // The interrupted run may have adopted the store.
             if operation.is_resumed
                 && service.is_running()
-                && operation.agree(&follow::restart_plan(&service))?.is_some()
+                && operation.agree(&follow::restart_plan(board))?.is_some()
             {
-                follow::restart_on_new_store()?;
+                follow::restart_on_new_store(board)?;
             }
             return Ok(());
         }
@@ -99,12 +101,12 @@ impl DiskArgs {
         let step = self.decide(&present, &disk)?;
         let card = match step {
             DiskAction::Adopt | DiskAction::AdoptInstead => {
-                Some(plan_card(&service, &DataDir::at(&place.found), &disk)?)
+                Some(plan_card(board, &DataDir::at(&place.found), &disk)?)
             }
             DiskAction::Move | DiskAction::AwaitRestore => None,
         };
         let mut plan =
-            Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
+            Plan { risks: risks(service, &place, step), ..Plan::new(headline(step, &place)) };
         if service.boards.is_some() {
             plan.say("Meanwhile, a Kubernetes server on this board has no datastore, and may restart. Its pods keep running.");
         }
@@ -120,22 +122,22 @@ impl DiskArgs {
         if let Some(card) = &card {
             card.describe(&mut plan);
         }
-        plan.lines.extend(place.warnings()?);
+        plan.lines.extend(place.warnings(board)?);
         let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
-        let run = |phase| card.iter().try_for_each(|card| card.run(phase, &service, agreement));
-        self.switch(&service, &place, step, &disk, &run)?;
+        let run = |phase| card.iter().try_for_each(|card| card.run(phase, board, agreement));
+        self.switch(service, &place, step, &disk, &run)?;
         let is_serving = match step {
             DiskAction::Move => service.start().map(|()| true)?,
-            DiskAction::Adopt | DiskAction::AdoptInstead => start(&service, &disk)?,
-            DiskAction::AwaitRestore => start(&service, &Store::Missing)?,
+            DiskAction::Adopt | DiskAction::AdoptInstead => start(service, &disk)?,
+            DiskAction::AwaitRestore => start(service, &Store::Missing)?,
         };
         if is_serving {
             println_escaped!("bramble.service serves the store in {}.", place.dir.display());
-            if let Some(destination) = &installed_destination(&service) {
+            if let Some(destination) = &installed_destination(service) {
                 warn_of_shared_device(destination, &place.dir);
             }
             if let Some(card) = &card {
-                card.run(Phase::Serving, &Service::inspect()?, agreement)?;
+                card.run(Phase::Serving, &board.reinspect(), agreement)?;
                 print_step_after_replacement(card.record());
             }
         }
@@ -193,7 +195,8 @@ impl DiskArgs {
 }
 
 /// Serves from the data directory that the service already has.
-fn stay(service: &Service, place: &StoreDir, operation: &Operation) -> Result<()> {
+fn stay(board: &Board, place: &StoreDir, operation: &Operation) -> Result<()> {
+    let service = board.service()?;
     let dirs = service.config.dirs();
     if !dirs.member.exists() && dirs.moved_link().is_symlink() {
         let plan = Plan {
@@ -214,7 +217,7 @@ fn stay(service: &Service, place: &StoreDir, operation: &Operation) -> Result<()
         return Err(failure("a mount hides the store that is being served")
             .remedy("Mount that disk below /mnt instead, and name it"));
     }
-    let is_locked_out = lockout::of_store(&dirs.root).is_some();
+    let is_locked_out = lockout::of_store(&dirs.root, board).is_some();
     let mut plan = Plan::default();
     plan.lines.extend(
         is_locked_out.then(|| "Plan: give that directory back to the service's user.".into()),
@@ -234,7 +237,8 @@ fn stay(service: &Service, place: &StoreDir, operation: &Operation) -> Result<()
 }
 
 /// An adopted store has its description beside it.
-fn plan_card(service: &Service, dirs: &DataDir, store: &Store) -> Result<Card> {
+fn plan_card(board: &Board, dirs: &DataDir, store: &Store) -> Result<Card> {
+    let service = board.service()?;
     let files = Attachments::load(&dirs.carried_files())
         .inspect_err(|fault| println_escaped!("Warning: {fault}"));
     let bootstrap = store.intact().and_then(|store| store.bootstrap.clone());
@@ -245,10 +249,7 @@ fn plan_card(service: &Service, dirs: &DataDir, store: &Store) -> Result<Card> {
     let member = member_name(store).unwrap_or(&service.config.name);
     let backups = EarlierBackups::search(service, vec![member.to_owned()], None)?;
     let arrival = Arrival::Adopt;
-    Card::plan(
-        service,
-        Incoming { arrival, description, bootstrap, backups, ..Incoming::default() },
-    )
+    Card::plan(board, Incoming { arrival, description, bootstrap, backups, ..Incoming::default() })
 }
 
 fn member_name(store: &Store) -> Option<&str> {

@@ -18,6 +18,7 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{
     DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN,
 };
+use crate::board::model::board::Board;
 use crate::board::model::lockout;
 use crate::board::model::service::{Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
@@ -68,14 +69,14 @@ impl StoreDir {
     }
 
     /// The warnings if a reboot may not mount the disk, or k3s may close it.
-    pub fn warnings(&self) -> Result<Vec<String>> {
+    pub fn warnings(&self, board: &Board) -> Result<Vec<String>> {
         let Some(Mount { point, .. }) = &self.mount else { return Ok(Vec::new()) };
         let is_listed =
             Mounts::configured()?.holding(point).is_some_and(|listed| listed.point == *point);
         let unlisted = (!is_listed).then(|| format!(
             "Warning: /etc/fstab does not list {}. After a reboot, the service waits until it is mounted.", point.display()
         ));
-        Ok(unlisted.into_iter().chain(lockout::warning(&self.dir)).collect())
+        Ok(unlisted.into_iter().chain(lockout::warning(&self.dir, board)).collect())
     }
 
     /// Creates the directory, and moves a store from the top of the disk into it.

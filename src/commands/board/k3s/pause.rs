@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use crate::board::model::board::Board;
 use crate::board::model::k3s::installation::Activity;
-use crate::board::model::k3s::{Datastore, Installation, Role, elections};
+use crate::board::model::k3s::{Datastore, Role, elections};
 use crate::board::model::pki::kubernetes::ELECTING_COMPONENTS;
-use crate::board::model::service::Service;
 use crate::board::model::service::k3s::{self, DeferredStart};
 use crate::board::operation::{self, Invocation, Kind};
 use crate::terminal::progress::with_elapsed;
@@ -28,10 +28,11 @@ impl LocalServer {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
-        let k3s = Installation::read().ok()?;
+        let board = Board::inspect();
+        let k3s = board.k3s().ok()?;
         let Role::Server(activity) = k3s.role else { return None };
-        let service = Service::inspect().ok()?;
-        let uses_store = k3s.datastore(&service) == Datastore::Bramble
+        let service = board.service().ok()?;
+        let uses_store = k3s.datastore(service) == Datastore::Bramble
             && service.local_status().ok()?.header?.cluster_id == cluster_id;
         let [controller_manager, ..] = ELECTING_COMPONENTS;
         let holds_election = elections::remaining(&k3s.settings).contains(&controller_manager);
@@ -60,7 +61,7 @@ pub fn close_interrupted(invocation: &Invocation) -> Result<()> {
     if invocation.consent.dry_run {
         return Ok(());
     }
-    operation::run(Kind::Undo, None, invocation, |operation| {
+    operation::run(Kind::Undo, None, invocation, |_, operation| {
         operation.agree(&Plan::default())?;
         if k3s::query().is_some_and(|unit| unit.is_stopped()) {
             println_lossy!("Starting k3s.");

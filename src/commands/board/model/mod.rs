@@ -5,6 +5,7 @@
 //! remote/       requests to members, and ssh
 //! service/      the systemd service: its state, its settings and its restart
 //! k3s/          k3s's installation, and how it relates to the store
+//! board.rs      both of those, as one command sees them
 //! volumes/      the local volumes, and their copies in restic's repository
 //! prerequisites.rs  what a card lacks before k3s can start
 //! description/  what a new card needs beside the store
@@ -14,6 +15,7 @@
 //! ```
 
 pub mod backups;
+pub mod board;
 pub mod description;
 pub mod k3s;
 pub mod lockout;

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use bramble_core::finding::{Finding, FindingId};
 
 use super::backups::settings::has_chosen_destination;
-use super::service::Service;
 use super::volumes::awaited;
 use crate::board::machine::folder;
 use crate::board::machine::paths::REMAINING;
+use crate::board::model::board::Board;
 use crate::terminal::Result;
 
 /// A step, whose record holds one detail.
@@ -28,8 +28,8 @@ impl Remaining {
     }
 
     /// The warning, if the step remains. It needs root.
-    pub fn finding(self) -> Option<Finding> {
-        let detail = self.detail()?;
+    pub fn finding(self, board: &Board) -> Option<Finding> {
+        let detail = self.detail(board)?;
         let (id, problem, command) = match self {
             Remaining::Backups => (
                 FindingId::OffBoardBackupsEnded,
@@ -50,22 +50,20 @@ impl Remaining {
     }
 
     /// Removes the records of the steps that are done. The caller holds the board's lock.
-    pub fn remove_done() {
-        if Remaining::Backups.detail().is_none() {
+    pub fn remove_done(board: &Board) {
+        if Remaining::Backups.detail(board).is_none() {
             // A record that stays is still seen to be done.
             _ = fs::remove_file(Remaining::Backups.path());
         }
     }
 
     /// The detail of the step, unless it is done.
-    fn detail(self) -> Option<String> {
+    fn detail(self, board: &Board) -> Option<String> {
         let detail = folder::read(self.path()).ok()?;
         let is_done = match self {
             // Only the command that fills the volumes can tell.
             Remaining::Volumes => false,
-            Remaining::Backups => {
-                Service::inspect().is_ok_and(|service| has_chosen_destination(&service))
-            }
+            Remaining::Backups => board.service().is_ok_and(has_chosen_destination),
         };
         (!is_done).then_some(detail)
     }

@@ -11,9 +11,10 @@ use super::{Card, file, volumes};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::model::backups::change::Change;
+use crate::board::model::board::Board;
 use crate::board::model::description::{KUBEADM_PKI, variables};
 use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
-use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files, installer, node};
+use crate::board::model::k3s::{K3sRecord, Role, carried_files, installer, node};
 use crate::board::model::service::encryption::{self, KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
 use crate::board::model::service::{Restart, Service};
 use crate::board::model::volumes::awaited::Awaited;
@@ -26,9 +27,9 @@ use crate::terminal::{Result, failure};
 
 impl Card {
     /// Takes the steps of `phase`.
-    pub fn run(&self, phase: Phase, service: &Service, agreement: Agreement<'_>) -> Result<()> {
+    pub fn run(&self, phase: Phase, board: &Board, agreement: Agreement<'_>) -> Result<()> {
         for (_, step) in self.plan.steps.iter().filter(|step| step.0 == phase) {
-            self.take(step, phase, service, agreement)?;
+            self.take(step, phase, board, agreement)?;
         }
         if phase == Phase::Files {
             for obstacle in &self.plan.obstacles {
@@ -39,18 +40,19 @@ impl Card {
     }
 
     /// Takes all steps, on a card whose store is in place and serves.
-    pub fn run_all(&self, service: &Service, agreement: Agreement<'_>) -> Result<()> {
+    pub fn run_all(&self, board: &Board, agreement: Agreement<'_>) -> Result<()> {
         let phases = [Phase::Files, Phase::Store, Phase::Serving];
-        phases.into_iter().try_for_each(|phase| self.run(phase, service, agreement))
+        phases.into_iter().try_for_each(|phase| self.run(phase, board, agreement))
     }
 
     fn take(
         &self,
         step: &CardStep,
         phase: Phase,
-        service: &Service,
+        board: &Board,
         agreement: Agreement<'_>,
     ) -> Result<()> {
+        let service = board.service()?;
         match step {
             CardStep::Encrypt(recipients) => encryption::write_variable(RECIPIENTS, recipients)?,
             CardStep::AllowPlainKeys => encryption::write_variable(NO_ENCRYPTION, "true")?,
@@ -63,12 +65,14 @@ impl Card {
             CardStep::PutBack(files) => put_back(files)?,
             CardStep::Carry => self.carry(service)?,
             CardStep::Record(remaining, detail) => remaining.record(detail)?,
-            CardStep::Connect => follow::connect(),
-            CardStep::SelectCluster { was_server } => select_cluster(*was_server)?,
+            CardStep::Connect => follow::connect(board),
+            CardStep::SelectCluster { was_server } => {
+                select_cluster(&board.reinspect(), *was_server)?
+            }
             CardStep::ForgetPassword(name) => node::forget_password(service, name),
             CardStep::ShowProblem => report::print_problem(),
             CardStep::ResumeBackups(destination, policy) => {
-                if let Err(error) = self.resume(destination, policy, phase, service) {
+                if let Err(error) = self.resume(destination, policy, phase, board) {
                     let error = error.within(&format!("the backups cannot go to {destination}:"));
                     agreement.leave_undone(
                         error.outcome("They stay on this card, and the rest is done"),
@@ -77,11 +81,10 @@ impl Card {
             }
             CardStep::AwaitVolumes => {
                 let description = &self.facts.server.description;
-                let k3s = Installation::read();
-                let is_agent = k3s.as_ref().is_ok_and(|k3s| k3s.role == Role::Agent);
+                let is_agent = board.k3s().is_ok_and(|k3s| k3s.role == Role::Agent);
                 let volumes = match description.settings() {
                     Some(settings) => Volumes::at(&settings, None),
-                    None => Volumes::of(&k3s?, service)?,
+                    None => Volumes::of(board)?,
                 };
                 let host = match &description.k3s {
                     Some(record) => record.host_name.clone(),
@@ -93,7 +96,8 @@ impl Card {
             }
             CardStep::FillVolumes | CardStep::RefillVolumes => {
                 let is_new_card = matches!(step, CardStep::FillVolumes);
-                if let Err(error) = volumes::fill(is_new_card, agreement) {
+                let board = &board.reinspect();
+                if let Err(error) = volumes::fill(board, is_new_card, agreement) {
                     let error = error.within("the volumes are not restored:");
                     agreement.leave_undone(
                         error.outcome(format!("The store serves, and `{RESTORE}` continues")),
@@ -101,24 +105,25 @@ impl Card {
                 }
                 if !is_new_card {
                     volumes::name_those_elsewhere(
+                        board,
                         self.facts.server.served_volumes.as_ref(),
                         agreement,
                     );
                 }
             }
-            CardStep::NameLostVolumes => volumes::name_lost(agreement),
+            CardStep::NameLostVolumes => volumes::name_lost(&board.reinspect(), agreement),
             CardStep::ScheduleVolumes => {
-                if Repository::of(&Service::inspect()?).is_ok() {
+                if Repository::of(board.reinspect().service()?).is_ok() {
                     timer::turn_on()?;
                 }
             }
             CardStep::DeclineVolumes => timer::record_choice()?,
-            CardStep::RestartK3s => {
-                follow::restart_on_new_store().unwrap_or_else(|error| agreement.leave_undone(error))
-            }
+            CardStep::RestartK3s => follow::restart_on_new_store(board)
+                .unwrap_or_else(|error| agreement.leave_undone(error)),
             CardStep::Reload => {
-                let changed = Service::inspect()?;
-                if variables::is_restart_due(&changed)?
+                let board = board.reinspect();
+                let changed = board.service()?;
+                if variables::is_restart_due(changed)?
                     && let Err(error) = changed.restart(Restart::IfSpare)
                 {
                     agreement
@@ -156,14 +161,15 @@ impl Card {
         destination: &Destination,
         policy: &KeyPolicy,
         phase: Phase,
-        service: &Service,
+        board: &Board,
     ) -> Result<()> {
-        let mut change = Change::new(service, Some(destination.clone()), policy.clone())?;
+        let mut change = Change::new(board.service()?, Some(destination.clone()), policy.clone())?;
         change.members.clone_from(&self.facts.backups.earlier.members);
         if phase != Phase::Serving {
             return change.write();
         }
-        let service = &Service::inspect()?;
+        let board = board.reinspect();
+        let service = board.service()?;
         let activation = change.plan(service)?;
         match activation.risks.first() {
             Some(risk) => Err(failure(risk.clone())),
@@ -199,8 +205,8 @@ fn put_back(set: &FileSet) -> Result<()> {
     Ok(())
 }
 
-fn select_cluster(was_server: bool) -> Result<()> {
-    let drop_in = Installation::read()?.drop_in;
+fn select_cluster(board: &Board, was_server: bool) -> Result<()> {
+    let drop_in = &board.k3s()?.drop_in;
     // Only `k3s.service` gets the variables, and some playbooks start k3s in another unit. An agent
     // would exit on the file.
     let needs_file = was_server || drop_in.has_server_settings();

@@ -9,11 +9,12 @@ use bramble_core::server::Bootstrap;
 use super::backups::EarlierBackups;
 use super::differences::{FileSet, ServiceSettings};
 use super::volumes::missing_places;
+use crate::board::model::board::Board;
 use crate::board::model::description::Description;
 use crate::board::model::k3s::facts::{ask_for_bootstrap, count};
 use crate::board::model::k3s::files::NODE_PASSWORD;
 use crate::board::model::k3s::node::NodeRole;
-use crate::board::model::k3s::{Fit, Installation, K3sFacts, K3sRecord, Tokens};
+use crate::board::model::k3s::{Fit, K3sFacts, K3sRecord, Tokens};
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::volumes::{PASSWORD, claims, restic};
@@ -127,10 +128,10 @@ pub struct ServerState {
 }
 
 impl CardFacts {
-    pub fn gather(service: &Service, incoming: Incoming) -> Result<CardFacts> {
+    pub fn gather(board: &Board, incoming: Incoming) -> Result<CardFacts> {
         Ok(CardFacts {
-            backups: BackupState::gather(service, &incoming),
-            server: ServerState::gather(service, &incoming)?,
+            backups: BackupState::gather(board.service()?, &incoming),
+            server: ServerState::gather(board, &incoming)?,
             arrival: incoming.arrival,
         })
     }
@@ -192,21 +193,21 @@ impl ServerState {
         }
     }
 
-    fn gather(service: &Service, incoming: &Incoming) -> Result<ServerState> {
+    fn gather(board: &Board, incoming: &Incoming) -> Result<ServerState> {
+        let service = board.service()?;
         let Incoming { arrival, description, bootstrap, .. } = incoming;
         let mut state = ServerState::of(description.clone());
         let k3s = match arrival {
             Arrival::Install | Arrival::Convert => return Ok(state),
-            Arrival::Restore { has_files: false, .. } => Installation::read().ok(),
-            Arrival::Restore { .. } => Some(
-                Installation::read()
-                    .map_err(|error| error.remedy("Correct that, or add --no-files"))?,
-            ),
-            Arrival::Adopt | Arrival::Continue | Arrival::Join(_) => Some(Installation::read()?),
+            Arrival::Restore { has_files: false, .. } => board.k3s().ok(),
+            Arrival::Restore { .. } => {
+                Some(board.k3s().map_err(|error| error.remedy("Correct that, or add --no-files"))?)
+            }
+            Arrival::Adopt | Arrival::Continue | Arrival::Join(_) => Some(board.k3s()?),
         };
         let served = ask_for_bootstrap(service).ok().flatten();
         state.bootstrap_key = bootstrap.as_ref().map(|data| data.key.clone());
-        if let Some(k3s) = &k3s {
+        if let Some(k3s) = k3s {
             let checksum = |data: &Option<Bootstrap>| data.as_ref().map(|data| data.checksum);
             let is_extracted = *arrival != Arrival::Continue
                 && served.is_some()
@@ -216,12 +217,11 @@ impl ServerState {
             state.k3s_files = FileSet::of_k3s(k3s, service, description, recovery);
         }
         let is_replaced = matches!(arrival, Arrival::Restore { is_resumed: false, .. });
-        let claims =
-            if is_replaced && served.is_some() { claims::read(service).ok() } else { None };
+        let claims = if is_replaced && served.is_some() { claims::read(board).ok() } else { None };
         Ok(ServerState {
             served_key: served.map(|data| data.key),
-            k3s: k3s.map(|k3s| K3sFacts::ask(&k3s, service)),
-            installed: description.k3s.as_ref().and_then(|_| K3sRecord::installed(service)),
+            k3s: k3s.map(|k3s| K3sFacts::ask(k3s, service)),
+            installed: description.k3s.as_ref().and_then(|_| K3sRecord::installed(k3s, service)),
             has_node_password: Path::new(NODE_PASSWORD).exists(),
             can_fill_volumes: description.file(PASSWORD).is_some()
                 && description.k3s.iter().flat_map(missing_places).next().is_none()

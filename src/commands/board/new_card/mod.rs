@@ -31,7 +31,8 @@ pub mod volumes;
 use bramble_core::backup::Destination;
 
 use super::model::k3s::K3sRecord;
-use super::model::service::{Service, encryption};
+use super::model::service::encryption;
+use crate::board::model::board::Board;
 use crate::terminal::Result;
 use facts::CardFacts;
 use plan::{CardPlan, CardStep};
@@ -50,8 +51,9 @@ pub struct Card {
 impl Card {
     /// Inspects the board and decides, without changing anything. Fails if a file that must return
     /// cannot be compared, or if the service could not start with the store's recipients.
-    pub fn plan(service: &Service, incoming: Incoming) -> Result<Card> {
-        let facts = CardFacts::gather(service, incoming)?;
+    pub fn plan(board: &Board, incoming: Incoming) -> Result<Card> {
+        let service = board.service()?;
+        let facts = CardFacts::gather(board, incoming)?;
         let plan = plan::decide(&facts)?;
         for (_, step) in &plan.steps {
             if let CardStep::Encrypt(recipients) = step {

@@ -1,6 +1,6 @@
 //! The entry of every command that changes this board.
 //!
-//! [`run`] checks the target, takes the lock, and reads all records of unfinished commands. The
+//! [`run`] checks the target, takes the lock, inspects the [`Board`], and reads all records of unfinished commands. The
 //! command then plans, asks through [`Operation::agree`], and acts. Last, [`run`] publishes the
 //! board's new state.
 //!
@@ -29,6 +29,7 @@ use super::model::remaining::Remaining;
 use super::model::remote::membership::is_local;
 use super::model::service::Unit;
 use super::report;
+use crate::board::model::board::Board;
 use crate::client::{Address, Endpoint};
 use crate::terminal::{CommandError, Consent, DRY_RUN, Plan, Result, misuse};
 
@@ -75,14 +76,15 @@ pub fn run<T>(
     kind: Kind,
     line: Option<String>,
     invocation: &Invocation,
-    command: impl FnOnce(&Operation) -> Result<T>,
+    command: impl FnOnce(&Board, &Operation) -> Result<T>,
 ) -> Result<T> {
     let enter = || {
         check_target(&invocation.endpoints)?;
         let lock = lock(kind)?;
-        pending::admit(kind).map(|()| lock)
+        let board = Board::inspect();
+        pending::admit(kind, &board).map(|()| (lock, board))
     };
-    let _lock = enter().map_err(CommandError::unchanged)?;
+    let (_lock, board) = enter().map_err(CommandError::unchanged)?;
     let path = pending::note_path(kind);
     let operation = Operation {
         consent: invocation.consent,
@@ -91,7 +93,7 @@ pub fn run<T>(
         has_begun: Cell::new(false),
         undone: RefCell::default(),
     };
-    let result = command(&operation);
+    let result = command(&board, &operation);
     let has_begun = operation.has_begun.get();
     if operation.consent.dry_run && has_begun && result.is_ok() {
         println_lossy!("{DRY_RUN}");
@@ -99,11 +101,12 @@ pub fn run<T>(
     if operation.consent.dry_run || result.is_err() && !has_begun {
         return result.map_err(CommandError::unchanged);
     }
-    Remaining::remove_done();
+    let board = board.reinspect();
+    Remaining::remove_done(&board);
     report::publish();
     // Without its records, a command that is interrupted and repeated would start over. Nothing
     // slow may therefore follow their removal.
-    let publish = pending::prepare_publishing();
+    let publish = pending::prepare_publishing(&board);
     // After a failure, the error names the next step. A note that cannot be removed only keeps the
     // status warning.
     if let Some((path, _)) = &operation.note {

@@ -12,10 +12,11 @@ use bramble_core::server::InstalledRoster;
 use super::pending::{self, Pending};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::state::{FRESH, SWITCH};
 use crate::board::model::k3s::{Datastore, K3sFacts, StoreKind};
 use crate::board::model::lockout;
-use crate::board::model::service::{Service, Unit, UnitState};
+use crate::board::model::service::{Unit, UnitState};
 use crate::board::report::Assessment;
 
 /// Why the service is down or has no store to open, with the first step first. Only root can see
@@ -27,7 +28,7 @@ pub fn causes(unit: &Unit) -> Vec<Finding> {
         dir.map(|dir| fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir));
     let unfinished = pending::read(dir.as_deref()).into_iter().filter(Pending::explains_outage);
     let mut causes = Vec::from_iter(dir.as_deref().and_then(missing_mount));
-    let lockout = dir.as_deref().and_then(lockout::of_store);
+    let lockout = dir.as_deref().and_then(|dir| lockout::of_store(dir, &Board::inspect()));
     causes.extend(lockout.map(|finding| Finding { severity: Critical, ..finding }));
     causes.extend(unfinished.map(|pending| pending.finding(Critical)));
     // A starting server may be restoring or converting its store by itself.
@@ -40,10 +41,11 @@ pub fn causes(unit: &Unit) -> Vec<Finding> {
 /// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can
 /// see that.
 pub fn unused_service() -> Option<Finding> {
-    let facts = Assessment::take().ok()?.facts.filter(K3sFacts::is_installed)?;
+    let Assessment { facts, board, .. } = Assessment::take().ok()?;
+    let facts = facts.filter(K3sFacts::is_installed)?;
     // The last board of a cluster keeps its settings when k3s leaves.
     let is_last_board =
-        Service::inspect().is_ok_and(|own| own.boards.is_some() && own.other_boards().is_empty());
+        board.service().is_ok_and(|own| own.boards.is_some() && own.other_boards().is_empty());
     let is_alone = facts.is_local || is_last_board;
     let advice = match facts.datastore {
         Datastore::Etcd(_) => "Do not start it, because it would take etcd's ports",

@@ -26,12 +26,13 @@ use crate::board::machine::paths::{
     CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE,
 };
 use crate::board::model::backups::settings::is_on_trial;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::handover::{IF_LOST, UNFINISHED};
 use crate::board::model::k3s::state::can_resume;
 use crate::board::model::k3s::{Handover, Journal};
 use crate::board::model::lockout;
 use crate::board::model::remaining::Remaining;
-use crate::board::model::service::{Service, Unit};
+use crate::board::model::service::Unit;
 use crate::board::report::Assessment;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -126,8 +127,8 @@ pub(super) fn note_path(kind: Kind) -> PathBuf {
 }
 
 /// Fails if an unfinished command must be continued before `kind` can run.
-pub(super) fn admit(kind: Kind) -> Result<()> {
-    let service = Service::inspect_directories()?;
+pub(super) fn admit(kind: Kind, board: &Board) -> Result<()> {
+    let service = board.directories()?;
     let all = read(Some(&service.config.data_dir));
     if all.iter().any(|pending| pending.progress.is_continued_by(kind)) {
         return Ok(());
@@ -170,19 +171,20 @@ pub(super) fn close(kinds: &[Kind]) -> Result<()> {
 /// Tells the running server of the unfinished commands and steps, other than those in k3s's
 /// report, and of lost access. It needs root, and takes no lock.
 pub fn publish() {
-    let lockouts = lockouts();
-    publish_with(|| Remaining::Backups.finding().into_iter().chain(lockouts.clone()).collect());
+    let board = Board::inspect();
+    let lockouts = lockout::findings(&board);
+    publish_with(|| {
+        Remaining::Backups.finding(&board).into_iter().chain(lockouts.clone()).collect()
+    });
 }
 
-/// Inspects the board now, and returns the rest of [`publish`], which runs no program. The caller
-/// holds the board's lock.
-pub(super) fn prepare_publishing() -> impl FnOnce() {
-    let others = Vec::from_iter(Remaining::Backups.finding().into_iter().chain(lockouts()));
+/// Gathers the findings about `board` now, and returns the rest of [`publish`], which runs no
+/// program. The caller holds the board's lock.
+pub(super) fn prepare_publishing(board: &Board) -> impl FnOnce() + use<> {
+    let others = Vec::from_iter(
+        Remaining::Backups.finding(board).into_iter().chain(lockout::findings(board)),
+    );
     move || publish_with(|| others.clone())
-}
-
-fn lockouts() -> Vec<Finding> {
-    Service::inspect().map(|service| lockout::findings(&service)).unwrap_or_default()
 }
 
 /// Publishes the unfinished commands, followed by the `others`.

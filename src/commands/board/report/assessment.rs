@@ -6,6 +6,7 @@ use bramble_core::server::K3sReport;
 
 use crate::board::machine::{access, disks};
 use crate::board::model::backups::k3s_copy;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::facts::{K3sFacts, StoreKind};
 use crate::board::model::k3s::handover::{Handover, UNFINISHED};
 use crate::board::model::k3s::installation::{Installation, Role};
@@ -22,6 +23,7 @@ pub struct Assessment {
     pub report: K3sReport,
     /// `None` if k3s's settings cannot be interpreted.
     pub facts: Option<K3sFacts>,
+    pub board: Board,
     pub(super) service: Service,
 }
 
@@ -29,10 +31,12 @@ impl Assessment {
     /// Inspects k3s, and asks the service about its store. It takes no lock.
     pub fn take() -> Result<Assessment> {
         access::check_is_root("only root can read k3s's settings")?;
-        let service = Service::inspect()?;
-        let board = Installation::read().map(|k3s| (K3sFacts::ask(&k3s, &service), k3s));
-        let mut report = board.as_ref().map_or_else(unreadable, |(facts, _)| state::assess(facts));
-        if let Ok((facts, k3s)) = &board
+        let board = Board::inspect();
+        let service = board.service()?.clone();
+        let assessed = board.k3s().map(|k3s| (K3sFacts::ask(k3s, &service), k3s));
+        let mut report =
+            assessed.as_ref().map_or_else(unreadable, |(facts, _)| state::assess(facts));
+        if let Ok((facts, k3s)) = &assessed
             && facts.runs_on_store()
             && facts.carries_settings()
             && facts.unfinished.is_none()
@@ -40,20 +44,20 @@ impl Assessment {
         {
             report.findings.extend(coverage::check(k3s, &service.config.dirs().carried_files()));
         }
-        if let Ok((facts, k3s)) = &board {
+        if let Ok((facts, k3s)) = &assessed {
             if facts.runs_on_store()
                 && let Some(message) = elections::discarded(&k3s.settings, &k3s.drop_in.origin())
             {
                 report.findings.push(state::finding(FindingId::K3sAdvice, &message, RESTART));
                 report.discarded_timings = Some(message);
             }
-            report.findings.extend(Remaining::Volumes.finding());
-            report.findings.extend(withheld_settings(facts, &service));
+            report.findings.extend(Remaining::Volumes.finding(&board));
+            report.findings.extend(withheld_settings(facts, k3s, &service));
             if State::of(facts) == State::Switched {
                 report.findings.extend(k3s_copy::finding());
             }
-            if let Ok(volumes) = Volumes::of(k3s, &service) {
-                match volumes::coverage::report(&volumes, &service) {
+            if let Ok(volumes) = Volumes::of(&board) {
+                match volumes::coverage::report(&volumes, &board) {
                     Ok(coverage) => report.volumes = coverage,
                     Err(why) if facts.is_serving => report.findings.push(Finding::new(
                         FindingId::VolumeBackup,
@@ -67,7 +71,7 @@ impl Assessment {
                     k3s.role != Role::Absent,
                 ));
             }
-            if let Some(finding) = unrestored_backup(facts, &service) {
+            if let Some(finding) = unrestored_backup(facts, &board) {
                 // Without an argument, that command would not search the disk.
                 let others = report.findings.iter_mut();
                 for other in others.filter(|other| other.command.as_deref() == Some(RESTORE)) {
@@ -83,7 +87,8 @@ impl Assessment {
                 &record.command_line(),
             )];
         }
-        Ok(Assessment { report, facts: board.ok().map(|(facts, _)| facts), service })
+        let facts = assessed.ok().map(|(facts, _)| facts);
+        Ok(Assessment { report, facts, board, service })
     }
 
     /// The report, with a finding if k3s depends on a service that is down.
@@ -112,13 +117,13 @@ impl Assessment {
 }
 
 /// A server's new card that has joined its cluster, but has not got k3s's files.
-fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
+fn withheld_settings(facts: &K3sFacts, k3s: &Installation, service: &Service) -> Option<Finding> {
     let (_, board) = service.boards.as_ref()?;
     let lacks_files =
         facts.role == Role::Absent && !facts.has_record && facts.tokens.file.is_none();
     let was_server = || {
         facts.store.bootstrap_key.is_some()
-            && node::role(service, &board.name, &[]) == Some(NodeRole::Server)
+            && node::role(service, Some(k3s), &board.name, &[]) == Some(NodeRole::Server)
     };
     let message = "This board was a k3s server, but its settings are not back, so do not install k3s yet. Delete its Node if it is to be \
                    no server. Otherwise mount its backup disk, and run this where you keep the directory bramble-cluster, with \
@@ -133,7 +138,8 @@ fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
 }
 
 /// A new card that has a disk with its predecessor's store or backups.
-fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
+fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
+    let service = board.service().ok()?;
     if !(facts.is_serving && facts.store.kind == StoreKind::Empty && service.has_default_backups())
     {
         return None;
@@ -146,7 +152,7 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
             &format!("sudo bramble disk {}", shell_word(&point)),
         ));
     }
-    if let Some(dir) = k3s_copy::only_saved_state(service) {
+    if let Some(dir) = k3s_copy::only_saved_state(board) {
         let message = "The store is empty, but k3s's server/db has a backup of a cluster. If this is a new card, restore it.";
         let command = format!("{RESTORE} {}", shell_word(&dir));
         return Some(state::finding(FindingId::K3sAdvice, message, &command));

@@ -5,12 +5,12 @@ use bramble_core::server::K3sReport;
 
 use super::assessment::Assessment;
 use super::publication::publish;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::installer;
 use crate::board::model::k3s::record::K3sRecord;
 use crate::board::model::k3s::state::{CONTINUE, RESTART, SWITCH, State};
 use crate::board::model::k3s::token::Fit;
 use crate::board::model::prerequisites;
-use crate::board::model::service::Service;
 use crate::terminal::print_lines;
 
 /// Prints what the owner should do about k3s, if anything.
@@ -26,7 +26,7 @@ pub fn print_problem() {
 /// Tells the operator how Kubernetes gets to use a replaced store. `record` describes the k3s
 /// that used that store.
 pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
-    let Ok(Assessment { facts: Some(facts), service, .. }) = Assessment::take() else {
+    let Ok(Assessment { facts: Some(facts), board, service, .. }) = Assessment::take() else {
         return print_findings();
     };
     publish();
@@ -34,7 +34,7 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
         facts.is_installed() || facts.fit() != Fit::NoCluster || facts.tokens.file.is_some();
     // The next step would start the wrong version.
     if facts.is_installed() {
-        print_installer_step(record, &service);
+        print_installer_step(record, &board);
     }
     match State::of(&facts) {
         state if !has_k3s || matches!(state, State::Unmanaged | State::Agent) => {
@@ -61,13 +61,14 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
         _ => println_lossy!("Next: {SWITCH}"),
     }
     if !facts.is_installed() {
-        print_installer_step(record, &service);
+        print_installer_step(record, &board);
     }
 }
 
 /// Prints how to install k3s as `record` describes it, unless it is installed in that way.
-pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
-    let installed = K3sRecord::installed(service);
+pub fn print_installer_step(record: Option<&K3sRecord>, board: &Board) {
+    let installed =
+        board.service().ok().and_then(|service| K3sRecord::installed(board.k3s().ok(), service));
     print_lines("", prerequisites::missing(record));
     match (record, installed) {
         (Some(record), None) => {

@@ -12,13 +12,12 @@ use bramble_core::status::VolumeReport;
 
 use super::assessment::Assessment;
 use crate::board::machine::folder::{self, Readers};
-use crate::board::model::remaining::Remaining;
 use crate::board::model::service::k3s;
+use crate::board::model::volumes::awaited::Awaited;
 
 /// Whether the board needs a report and has none yet, as just after a boot.
 pub fn is_missing() -> bool {
-    !Path::new(K3sReport::PATH).exists()
-        && (k3s::query().is_some() || Remaining::Volumes.finding().is_some())
+    !Path::new(K3sReport::PATH).exists() && (k3s::query().is_some() || Awaited::read().is_some())
 }
 
 /// Gives the server a new report, and returns it. A failed assessment removes the previous report.

@@ -21,6 +21,7 @@ use super::source::{Checked, Reader};
 use super::text::{age, describe};
 use crate::board::machine::store::Store;
 use crate::board::model::backups::k3s_copy;
+use crate::board::model::board::Board;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, Unit};
 use crate::terminal::progress::{with_elapsed, with_progress};
@@ -57,9 +58,10 @@ impl Candidate {
         present: &Present,
         ledger: &Ledger,
         request: &RestoreArgs,
-        service: &Service,
+        board: &Board,
         reader: &Reader,
     ) -> Result<Option<Candidate>> {
+        let service = board.service()?;
         match source {
             Source::Scheduled(_) => {
                 let timeline = timeline.map_err(|fault| {
@@ -69,7 +71,7 @@ impl Candidate {
                 let candidate = Candidate::newest(
                     Histories { timeline, present, ledger, config: &service.config, reader },
                     request,
-                    service,
+                    board,
                 )?;
                 Ok(candidate.map(|candidate| candidate.with_encryption(timeline, service, reader)))
             }
@@ -87,7 +89,7 @@ impl Candidate {
                 Ok(Some(candidate.with_encryption(&timeline, service, reader)))
             }
             Source::Store(dir) if *dir == service.config.data_dir => {
-                Candidate::present_store(present, service)
+                Candidate::present_store(present, board)
             }
             Source::Store(dir) => Candidate::other_store(dir, reader).map(Some),
             Source::Stream(path) => {
@@ -138,8 +140,9 @@ impl Candidate {
     fn newest(
         histories: Histories<'_>,
         request: &RestoreArgs,
-        service: &Service,
+        board: &Board,
     ) -> Result<Option<Candidate>> {
+        let service = board.service()?;
         let destination = &histories.timeline.destination;
         let candidate = match histories.search(request)? {
             Found::Backup(file, checked) => {
@@ -149,7 +152,7 @@ impl Candidate {
                     ..Candidate::of_backup(*checked, &location, request.moment())
                 })
             }
-            Found::Store => Candidate::present_store(histories.present, service)?,
+            Found::Store => Candidate::present_store(histories.present, board)?,
             Found::Nothing => {
                 print_lines("", histories.alternatives(None, None, request));
                 return Err(no_backup(destination, histories.present, request));
@@ -255,7 +258,7 @@ impl Candidate {
         Ok(Candidate { backup: Some(checked), state, lines, ..Candidate::default() })
     }
 
-    fn present_store(present: &Present, service: &Service) -> Result<Option<Candidate>> {
+    fn present_store(present: &Present, board: &Board) -> Result<Option<Candidate>> {
         let (contents, losses) = match present {
             Present::Found(Store::Corrupt { contents, losses, .. })
             | Present::RolledForward { contents, losses } => (
@@ -266,7 +269,7 @@ impl Candidate {
                 (*contents, vec!["what the interrupted run has reported".to_owned()])
             }
             Present::Found(Store::Intact(_)) => {
-                return report_nothing_to_restore(present, service).map(|()| None);
+                return report_nothing_to_restore(present, board).map(|()| None);
             }
             Present::Found(Store::Missing | Store::Unfinished) => {
                 return Err(failure("there is no store to salvage").remedy("Name a backup"));
@@ -339,10 +342,11 @@ fn describe_present(present: &Present) -> String {
     format!("Present store: {state}")
 }
 
-fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()> {
+fn report_nothing_to_restore(present: &Present, board: &Board) -> Result<()> {
+    let service = board.service()?;
     println_escaped!("{}", describe_present(present));
-    let foreign = k3s_copy::find(service).filter(|copy| !copy.is_of_present_store);
-    match foreign.map(|copy| copy.dir).or_else(|| k3s_copy::set_aside_dirs().pop()) {
+    let foreign = k3s_copy::find(board).filter(|copy| !copy.is_of_present_store);
+    match foreign.map(|copy| copy.dir).or_else(|| k3s_copy::set_aside_dirs(board).pop()) {
         None => println_lossy!("Nothing to restore: the present store is the newest good state."),
         Some(dir) => println_escaped!(
             "Nothing to restore from the backups. k3s's server/db has a state that this store has not written. To see its age, \

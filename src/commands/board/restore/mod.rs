@@ -52,6 +52,7 @@ use super::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase, VolumeRestore};
 use super::operation::{self, Invocation, Kind, Operation, pending};
 use super::{follow, new_card, report};
+use crate::board::model::board::Board;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 use candidate::Candidate;
@@ -65,12 +66,12 @@ pub use arguments::RestoreArgs;
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &RestoreArgs, identities: Identities, invocation: &Invocation) -> Result<()> {
-    operation::run(Kind::Restore, Some(request.command()), invocation, |operation| {
-        restore(request, identities, operation)?;
+    operation::run(Kind::Restore, Some(request.command()), invocation, |board, operation| {
+        restore(request, identities, board, operation)?;
         // The interrupted run may have been filling them.
         let is_due = operation.is_resumed && !operation.has_undone() && !request.no_resume;
         if is_due && Awaited::read().is_some() && restic::is_installed() {
-            return restore_volumes(VolumeQuery::default(), true, operation);
+            return restore_volumes(VolumeQuery::default(), true, &board.reinspect(), operation);
         }
         Ok(())
     })
@@ -78,18 +79,22 @@ pub fn run(request: &RestoreArgs, identities: Identities, invocation: &Invocatio
 
 /// `restore --volumes`. With `no_resume`, their nightly backup stays off.
 pub fn volumes(query: VolumeQuery, no_resume: bool, invocation: &Invocation) -> Result<()> {
-    operation::run(Kind::Volumes, None, invocation, |operation| {
-        restore_volumes(query, !no_resume, operation)
+    operation::run(Kind::Volumes, None, invocation, |board, operation| {
+        restore_volumes(query, !no_resume, board, operation)
     })
 }
 
-fn restore_volumes(query: VolumeQuery, resumes: bool, operation: &Operation) -> Result<()> {
+fn restore_volumes(
+    query: VolumeQuery,
+    resumes: bool,
+    board: &Board,
+    operation: &Operation,
+) -> Result<()> {
     let is_plain = query.is_plain();
-    let service = Service::inspect()?;
-    if !new_card::volumes::put_back_password(&service, operation)? {
+    if !new_card::volumes::put_back_password(board, operation)? {
         return Ok(());
     }
-    let restore = VolumeRestore::plan(&service, query)?;
+    let restore = VolumeRestore::plan(board, query)?;
     let mut plan = restore.describe();
     let resumes = resumes && is_plain && restore.may_resume() && Choice::read() == Choice::Open;
     if resumes {
@@ -101,16 +106,20 @@ fn restore_volumes(query: VolumeQuery, resumes: bool, operation: &Operation) -> 
     let Some(agreement) = operation.agree(&plan)? else {
         return if is_plain { restore.verify() } else { Ok(()) };
     };
-    restore.run(agreement)?;
+    restore.run(board, agreement)?;
     if resumes {
         timer::turn_on()?;
     }
     Ok(())
 }
 
-fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation) -> Result<()> {
-    let mut opened = Service::inspect()?;
-    let service = &opened;
+fn restore(
+    request: &RestoreArgs,
+    identities: Identities,
+    board: &Board,
+    operation: &Operation,
+) -> Result<()> {
+    let service = board.service()?;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
     let mut source = source::resolve(request.source(), service)?;
@@ -156,7 +165,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         );
         if is_empty
             && request.source.is_empty()
-            && let Some(dir) = k3s_copy::only_saved_state(service)
+            && let Some(dir) = k3s_copy::only_saved_state(board)
         {
             source = Source::at(&dir)?;
             timeline = Ok(None);
@@ -175,13 +184,13 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
                 return Err(failure("an earlier restore with the same --at has not finished")
                     .remedy(remedy));
             }
-            return start_restored(request, &source, service, reader, operation);
+            return start_restored(request, &source, board, reader, operation);
         }
         Present::Found(Store::Intact(_))
             if is_unfinished
                 && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) =>
         {
-            return keep_present(service, operation);
+            return keep_present(board, operation);
         }
         _ => {}
     }
@@ -194,11 +203,11 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let is_search = matches!(source, Source::Scheduled(_)) && request.selection().is_empty();
     let chains = timeline.iter().flatten().flat_map(|timeline| &timeline.chains);
     let listed = Vec::from_iter(chains.map(|chain| chain.full.clone()));
-    let made = Candidate::make(&source, timeline, &present, &ledger, request, service, reader);
+    let made = Candidate::make(&source, timeline, &present, &ledger, request, board, reader);
     if is_search
         && made.is_err()
         && !present.is_intact()
-        && let Some(copy) = k3s_copy::find(service)
+        && let Some(copy) = k3s_copy::find(board)
     {
         println_escaped!(
             "k3s's server/db has a backup too. To use that: sudo bramble restore {}",
@@ -209,12 +218,12 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         report::print_problem();
         let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
         if ends_interrupted_run {
-            return keep_present(service, operation);
+            return keep_present(board, operation);
         }
-        return new_card::volumes::fill_alone(service, operation);
+        return new_card::volumes::fill_alone(board, operation);
     };
     if is_search {
-        candidate = newer_copy::prefer(candidate, &listed, &present, request, service, reader)?;
+        candidate = newer_copy::prefer(candidate, &listed, &present, request, board, reader)?;
     }
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
@@ -224,7 +233,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         identities: &reader.identities,
         ledger: &ledger,
     });
-    let (card, unreadable) = plan_card(&candidate, request, service, earlier)?;
+    let (card, unreadable) = plan_card(&candidate, request, board, earlier)?;
     let mut plan = candidate.describe(&present);
     traces.describe(&mut plan, &candidate, &present);
     card.describe(&mut plan);
@@ -235,32 +244,35 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
     // The answer may have taken long.
     service.check_others_are_down().map_err(CommandError::unchanged)?;
-    let run = |phase| card.run(phase, service, agreement);
+    let run = |phase| card.run(phase, board, agreement);
     replace::replace(service, &source, request, candidate, &run, &traces, reader)?;
     if let Some(error) = unreadable {
         agreement.leave_undone(error);
     }
     record_rehearsal(request, &source)?;
     // The state may have brought settings along.
-    opened.reread()?;
-    replace::start(&opened, request, &|phase| card.run(phase, &opened, agreement))
+    let mut service = service.clone();
+    service.reread()?;
+    let board = &board.with_service(&service);
+    replace::start(&service, request, &|phase| card.run(phase, board, agreement))
 }
 
 /// Ends an interrupted restore that has already written the store.
 fn start_restored(
     request: &RestoreArgs,
     source: &Source,
-    service: &Service,
+    board: &Board,
     reader: &Reader,
     operation: &Operation,
 ) -> Result<()> {
+    let service = board.service()?;
     let file = journal::restored_file();
     let carried = carried_files(service);
     let mut description = Description::of(&carried);
     let is_encrypted = file.as_ref().is_some_and(|file| file.is_encrypted);
     description.encryption = encryption::of_backup(&carried, is_encrypted, &reader.identities);
     let card = Card::plan(
-        service,
+        board,
         Incoming {
             arrival: Arrival::Restore { has_files: !request.no_files, is_resumed: true },
             description,
@@ -276,7 +288,7 @@ fn start_restored(
     ));
     card.describe(&mut plan);
     let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
-    let run = |phase| card.run(phase, service, agreement);
+    let run = |phase| card.run(phase, board, agreement);
     run(Phase::Files)?;
     run(Phase::Store)?;
     record_rehearsal(request, source)?;
@@ -294,14 +306,15 @@ fn record_rehearsal(request: &RestoreArgs, source: &Source) -> Result<()> {
 }
 
 /// Ends an interrupted restore with the store that is in place.
-fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
+fn keep_present(board: &Board, operation: &Operation) -> Result<()> {
+    let service = board.service()?;
     let mut plan = Plan::new("Plan: end the interrupted restore, and serve the present store.");
-    plan.lines.extend(follow::restart_plan(service).lines);
+    plan.lines.extend(follow::restart_plan(board).lines);
     if operation.agree(&plan)?.is_some() {
         // This removes only an empty directory.
         _ = fs::remove_dir(service.config.dirs().staging());
         service.start()?;
-        follow::restart_on_new_store()?;
+        follow::restart_on_new_store(board)?;
         report::print_findings();
     }
     Ok(())
@@ -311,9 +324,10 @@ fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
 fn plan_card(
     candidate: &Candidate,
     request: &RestoreArgs,
-    service: &Service,
+    board: &Board,
     earlier: Option<Earlier<'_>>,
 ) -> Result<(Card, Option<CommandError>)> {
+    let service = board.service()?;
     let arrival = Arrival::Restore { has_files: !request.no_files, is_resumed: false };
     let chosen = earlier.map(|earlier| earlier.destination).zip(candidate.file.as_ref());
     let backups = earlier_backups(request, chosen, service);
@@ -321,7 +335,7 @@ fn plan_card(
         // A salvaged store keeps the board's files.
         let arrival = Arrival::Restore { has_files: false, is_resumed: false };
         let incoming = Incoming { arrival, backups, ..Incoming::default() };
-        return Ok((Card::plan(service, incoming)?, None));
+        return Ok((Card::plan(board, incoming)?, None));
     };
     let is_same_member =
         candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
@@ -331,9 +345,9 @@ fn plan_card(
     if candidate.encryption != Encryption::Off {
         description.encryption = candidate.encryption.clone();
     }
-    let unreadable = secret_keys::choose(backup, &mut description, !request.no_files)?;
+    let unreadable = secret_keys::choose(board, backup, &mut description, !request.no_files)?;
     let incoming = Incoming { arrival, description, bootstrap, backups, ..Incoming::default() };
-    Ok((Card::plan(service, incoming)?, unreadable))
+    Ok((Card::plan(board, incoming)?, unreadable))
 }
 
 /// The backups continue after the `chosen` one, unless the owner only rehearses.

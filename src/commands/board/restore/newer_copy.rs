@@ -21,6 +21,7 @@ use super::present::Present;
 use super::source::{Checked, Reader};
 use crate::board::machine::store::Store;
 use crate::board::model::backups::k3s_copy::{self, K3sCopy};
+use crate::board::model::board::Board;
 use crate::board::model::description::Description;
 use crate::board::model::service::Service;
 use crate::terminal::Result;
@@ -33,14 +34,15 @@ pub fn prefer(
     listed: &[BackupFile],
     present: &Present,
     request: &RestoreArgs,
-    service: &Service,
+    board: &Board,
     reader: &Reader,
 ) -> Result<Candidate> {
+    let service = board.service()?;
     let copies = places(&chosen, request).into_iter().filter_map(|dir| K3sCopy::at(&dir, service));
     // An intact store has just lost against the backups, and its own snapshot loses with it.
     let is_intact = present.is_intact();
     let newest = copies
-        .chain(k3s_copy::find(service))
+        .chain(k3s_copy::find(board))
         .filter(|copy| !(is_intact && copy.is_of_present_store))
         // The note of 0.10.0 has no revision, so only the file tells.
         .filter(|copy| copy.revision == 0 || copy.revision > chosen.state.revision)

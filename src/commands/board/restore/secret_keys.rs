@@ -13,11 +13,12 @@ use bramble_core::text_file;
 use prost::Message;
 use serde::Deserialize;
 
+use crate::board::model::board::Board;
 use crate::board::model::description::Description;
+use crate::board::model::k3s::Tokens;
 use crate::board::model::k3s::files::is_restorable;
 use crate::board::model::k3s::keyring::{Keyring, named_by};
 use crate::board::model::k3s::names::{Name, PREFIX};
-use crate::board::model::k3s::{Installation, Tokens};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -28,6 +29,7 @@ const IRREGULAR: [&str; 4] = ["events", "masterleases", "peerserverleases", "ran
 /// board's own or, if the restore `has_files`, the carried one. Returns the error with which the
 /// restore must end if an API server would be left unable to read a value.
 pub fn choose(
+    board: &Board,
     backup: &Backup,
     description: &mut Description,
     has_files: bool,
@@ -35,13 +37,15 @@ pub fn choose(
     let described = description.settings();
     let carried = described.as_ref().and_then(named_by).and_then(|path| description.file(path));
     // A restore replaces none of the settings of an installed k3s.
-    let installed = Installation::read().ok().filter(|k3s| {
+    let installed = board.k3s().ok().filter(|k3s| {
         let Tokens { file, carried, .. } = k3s.tokens(&description.files);
         k3s.unit.is_some()
             && (named_by(&k3s.settings).is_some() || file.is_some() && file == carried)
     });
     let is_installed = installed.is_some();
-    let Some(settings) = installed.map(|k3s| k3s.settings).or(described) else { return Ok(None) };
+    let Some(settings) = installed.map(|k3s| k3s.settings.clone()).or(described) else {
+        return Ok(None);
+    };
     let Some(path) = named_by(&settings) else {
         let is_turned_off = carried.is_some() && !settings.is_on("secrets-encryption");
         return Ok(if is_turned_off { describe(&find_unreadable(backup, b"")?) } else { None });

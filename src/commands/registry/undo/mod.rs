@@ -189,7 +189,7 @@ impl UndoCommand<'_> {
         let execute_if =
             |is_agreed| if is_agreed { execution.run(&plane, restart) } else { Ok(()) };
         if restart == Some(ControllerRestart::K3s) {
-            operation::run(Kind::Undo, Some(note), &invocation, |operation| {
+            operation::run(Kind::Undo, Some(note), &invocation, |_, operation| {
                 execute_if(operation.agree(&description)?.is_some())
             })
         } else {

@@ -12,8 +12,9 @@ use super::cluster::Cluster;
 use super::files::{FileStates, Files};
 use crate::board::machine::access;
 use crate::board::model::backups::environment;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::installation::host_name;
-use crate::board::model::k3s::{Installation, storage};
+use crate::board::model::k3s::storage;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::{self, Claim};
@@ -50,14 +51,14 @@ impl Refills {
         command: &str,
         states: &mut FileStates,
     ) {
-        let board = Service::inspect()
-            .and_then(|service| Ok((Volumes::of(&Installation::read()?, &service)?, service)));
+        let board = Board::inspect();
+        let volumes_here = Volumes::of(&board);
         let mut here = BTreeMap::new();
         for &name in volumes {
             let object = cluster.last_known(name).unwrap_or_default();
             let stored = object.to_string();
             let claim = claims::parse(name.name.as_bytes(), stored.as_bytes()).unwrap_or_default();
-            let place = board.as_ref().map(|(place, _)| place);
+            let place = volumes_here.as_ref();
             if let Some(volume) = place.ok().and_then(|place| claim.volume(place)) {
                 here.insert(name, volume);
             } else if is_reclaimed(&object) {
@@ -68,7 +69,7 @@ impl Refills {
                 states.insert(name.clone(), Files::Ready);
             }
         }
-        let Ok((place, service)) = board else { return };
+        let (Ok(place), Ok(service)) = (volumes_here, board.service()) else { return };
         let awaited = Awaited::read();
         let lacks_own_files = |volume: &&Volume| {
             let is_in_doubt = Awaited::includes(awaited.as_ref(), &volume.name)
@@ -79,7 +80,7 @@ impl Refills {
         let lacking =
             VolumeSet::from_iter(lacking.map(|volume| (volume.name.clone(), volume.clone())));
         let copies =
-            self.read_copies(&place, &service, &lacking, cluster.past.view.backup.as_deref());
+            self.read_copies(&place, service, &lacking, cluster.past.view.backup.as_deref());
         for (name, volume) in here {
             let own = copies.as_ref().map(|copies| {
                 let fitting = selection::fitting(copies, &volume, &place);

@@ -40,7 +40,8 @@ use jiff::tz::TimeZone;
 
 use crate::board::machine::paths::{VOLUMES_JOB, VOLUMES_RUNNING, VOLUMES_STATE};
 use crate::board::machine::{access, folder};
-use crate::board::model::k3s::{Installation, Role};
+use crate::board::model::board::Board;
+use crate::board::model::k3s::Role;
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
@@ -89,11 +90,12 @@ pub fn back_up_volumes() -> Result<()> {
     folder::create_dir(VOLUMES_STATE, 0o755)?;
     let _lock = folder::lock(Path::new(VOLUMES_STATE))?;
     writers::thaw();
-    let service = Service::inspect()?;
-    let k3s = Installation::read()?;
-    let mut volumes = Volumes::of(&k3s, &service)?;
+    let board = Board::inspect();
+    let service = board.service()?;
+    let k3s = board.k3s()?;
+    let mut volumes = Volumes::of(&board)?;
     volumes.check_is_mounted("")?;
-    let claims = claims::read(&service).inspect_err(|why| {
+    let claims = claims::read(&board).inspect_err(|why| {
         println_escaped!("Cannot read the store's volumes, so the last run's names apply: {why}.");
     });
     let readable =
@@ -106,26 +108,26 @@ pub fn back_up_volumes() -> Result<()> {
         println_escaped!("{} has no volumes to back up.", volumes.dir.display());
         return readable;
     }
-    let restic = Restic::new(Repository::of(&service)?)?;
+    let restic = Restic::new(Repository::of(service)?)?;
     volumes.excluded.extend(restic.repository.own_dirs());
-    let catalog = password::open(&restic, &service, &|| {
+    let catalog = password::open(&restic, service, &|| {
         Catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
     })?;
     restic.repository.remember()?;
     if let Some(overtaken) = Overtaken::find(&catalog.copies, &volumes, &restic.repository) {
         overtaken.record(&volumes)?;
     }
-    let carried = password::carry(&service, &volumes);
+    let carried = password::carry(service, &volumes);
     let keys = if restic.repository.dir().is_some() { Vec::new() } else { restic.ids("keys")? };
     let job = Job {
-        reserve: reserve(&restic.repository, &service),
+        reserve: reserve(&restic.repository, service),
         keys: keys.iter().map(|id| Path::new("keys").join(id)).collect(),
         last_thaw: Cell::default(),
         restic,
         volumes,
     };
     let digest = carried.clone().unwrap_or_default();
-    let facts = job.gather(catalog, claimed, readable.is_ok(), &service);
+    let facts = job.gather(catalog, claimed, readable.is_ok(), service);
     let result = facts.and_then(|facts| job.run(&facts, digest));
     report::publish();
     CommandError::all(result.err().into_iter().chain(carried.err()).chain(readable.err()).collect())

@@ -7,7 +7,7 @@ use bramble_core::plural::counted;
 
 use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
-use crate::board::model::k3s::Installation;
+use crate::board::model::board::Board;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::{self, Awaited};
 use crate::board::model::volumes::repository::Repository;
@@ -33,16 +33,17 @@ pub struct VolumeSetup {
 
 impl VolumeSetup {
     /// `None` for the package's own directory, which is no place for the volumes' copies.
-    pub fn inspect(service: &Service, destination: &Destination) -> Option<VolumeSetup> {
+    pub fn inspect(board: &Board, destination: &Destination) -> Option<VolumeSetup> {
+        let service = board.service().ok()?;
         if matches!(destination, Destination::Directory(dir) if dir.as_os_str() == DEFAULT_BACKUP_DIR)
         {
             return None;
         }
         let choice = Choice::read();
-        let volumes = Installation::read().and_then(|k3s| Volumes::of(&k3s, service)).ok();
+        let volumes = Volumes::of(board).ok();
         let sizes = match &volumes {
             Some(volumes) if choice != Choice::Declined => {
-                with_elapsed("Measuring the volumes", || sizes(volumes, service))
+                with_elapsed("Measuring the volumes", || sizes(volumes, board))
             }
             _ => None,
         };
@@ -157,8 +158,8 @@ impl VolumeSetup {
     }
 }
 
-fn sizes(volumes: &Volumes, service: &Service) -> Option<Vec<u64>> {
-    let claimed = volumes.claimed(&claims::read(service).unwrap_or_default());
+fn sizes(volumes: &Volumes, board: &Board) -> Option<Vec<u64>> {
+    let claimed = volumes.claimed(&claims::read(board).unwrap_or_default());
     let size = |name: String| Tree::scan(&volumes.path(&name), &volumes.excluded, None).bytes;
     Some(volumes.present(&claimed).ok()?.into_keys().map(size).collect())
 }

@@ -5,7 +5,8 @@ use std::path::Path;
 use super::install_plan::Folder;
 use crate::board::follow::follow;
 use crate::board::machine::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED};
-use crate::board::model::k3s::{Installation, Role};
+use crate::board::model::board::Board;
+use crate::board::model::k3s::Role;
 use crate::board::model::pki::kubernetes::{self, Endpoints};
 use crate::board::operation::Operation;
 use crate::terminal::progress::omit_details;
@@ -18,11 +19,12 @@ pub fn use_other_members(
     dir: &Path,
     installed: &Folder,
     removed: &[String],
+    board: &Board,
     operation: &Operation,
 ) -> Result<()> {
     let boards = &installed.record.roster.boards;
     let remaining: Vec<_> =
-        boards.iter().filter(|board| !removed.contains(&board.name)).cloned().collect();
+        boards.iter().filter(|entry| !removed.contains(&entry.name)).cloned().collect();
     if remaining.is_empty() {
         return Err(failure("no board would remain").unchanged());
     }
@@ -31,8 +33,9 @@ pub fn use_other_members(
     if operation.consent.dry_run {
         plan.say("Plan: point any k3s server on this board at the other members.");
     }
-    let k3s = Installation::read()?;
-    let is_enabled = k3s.unit.is_some_and(|unit| unit.property("UnitFileState") == "enabled");
+    let k3s = board.k3s()?;
+    let is_enabled =
+        k3s.unit.as_ref().is_some_and(|unit| unit.property("UnitFileState") == "enabled");
     let is_server = match k3s.role {
         Role::Server(_) => k3s.role.has_process() || is_enabled,
         Role::Kubeadm | Role::OtherUnit(_) => true,
@@ -55,5 +58,5 @@ pub fn use_other_members(
         }
     }
     kubernetes::write(Path::new(INSTALLED), INSTALLED, Endpoints::Remote, &remaining)?;
-    follow(&Vec::from_iter(boards), true)
+    follow(&board.reinspect(), &Vec::from_iter(boards), true)
 }

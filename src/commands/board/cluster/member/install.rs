@@ -36,6 +36,7 @@ use crate::board::machine::folder::{
 };
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::store::{Aside, Store, discard_staging};
+use crate::board::model::board::Board;
 use crate::board::model::k3s::handover::is_held;
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::record::{Record, read_list};
@@ -52,6 +53,7 @@ use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, 
 
 /// One run of the command, after its inspection.
 struct Installer<'a> {
+    board: Board,
     /// Has the folder's boards and client certificate.
     service: Service,
     dir: &'a Path,
@@ -69,16 +71,16 @@ struct Installer<'a> {
 pub fn run(options: &InstallArgs, invocation: &Invocation) -> Result<()> {
     let dir = &options.folder;
     let path = &lossless::path(dir);
-    let board = check_folder(path, options).map_err(CommandError::unchanged)?.board;
+    let entry = check_folder(path, options).map_err(CommandError::unchanged)?.board;
     let removals: String =
         options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
     let by_hand = format!("sudo bramble cluster install {}{removals}", location_word(dir));
-    if !is_by_hand(path, &board) {
+    if !is_by_hand(path, &entry) {
         omit_details();
     }
-    let line = if is_by_hand(path, &board) { by_hand } else { "bramble cluster sync --ssh".into() };
-    operation::run(Kind::Install, Some(line), invocation, |operation| {
-        install(path, options, operation)
+    let line = if is_by_hand(path, &entry) { by_hand } else { "bramble cluster sync --ssh".into() };
+    operation::run(Kind::Install, Some(line), invocation, |board, operation| {
+        install(path, options, board, operation)
     })
 }
 
@@ -104,25 +106,30 @@ fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
 }
 
 /// Like [`run`], within a command that holds the lock.
-pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Result<()> {
+pub fn install(
+    dir: &Path,
+    options: &InstallArgs,
+    board: &Board,
+    operation: &Operation,
+) -> Result<()> {
     let folder = check_folder(dir, options)?;
-    let board = folder.board.clone();
-    if options.remove.contains(&board.name) {
+    let entry = folder.board.clone();
+    if options.remove.contains(&entry.name) {
         let installed = read_folder(Path::new(INSTALLED))?;
-        return endpoints::use_other_members(dir, &installed, &options.remove, operation);
+        return endpoints::use_other_members(dir, &installed, &options.remove, board, operation);
     }
-    let mut service = Service::inspect_directories()?;
+    let mut service = board.directories()?.clone();
     service.check_disk_is_mounted()?;
-    service.boards = Some((folder.record.roster.clone(), board.clone()));
+    service.boards = Some((folder.record.roster.clone(), entry.clone()));
     service.tls = client_tls(dir, &folder.record);
     let (facts, mut others) = inspect(&service, dir, folder, options)?;
     let (mut record, warnings) = facts.record()?;
     // The revocations also outlast a damaged or half-installed folder.
     record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
     warn(&warnings);
-    warn(hosts_file::warning(&record.roster, &board).as_slice());
-    service.boards = Some((record.roster.clone(), board.clone()));
-    let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
+    warn(hosts_file::warning(&record.roster, &entry).as_slice());
+    service.boards = Some((record.roster.clone(), entry.clone()));
+    let settings = MemberSettings::new(&record.roster, &entry).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
     if let Others::Running(quorum) = &mut others
         && decision.0 != Action::Update
@@ -130,8 +137,8 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
         version::check_member(&mut quorum.client)?;
     }
     // A coordinator has shown its own plan, with these notices.
-    let is_announced = !is_by_hand(dir, &board) && !operation.consent.dry_run;
-    let mut plan = report::plan(&decision, &board.name, &options.remove);
+    let is_announced = !is_by_hand(dir, &entry) && !operation.consent.dry_run;
+    let mut plan = report::plan(&decision, &entry.name, &options.remove);
     if is_announced && decision.1.is_none() && decision.0 != Action::Rejoin {
         plan.lines.clear();
     }
@@ -141,13 +148,14 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     let joins_others = decision.0 != Action::Update && matches!(others, Others::Running(_));
     // A coordinator resumes the backups with its invitation.
     let resumes =
-        facts.installed.is_none() && decision.0 != Action::Rejoin && is_by_hand(dir, &board);
-    let backups = match board.replaces.last() {
+        facts.installed.is_none() && decision.0 != Action::Rejoin && is_by_hand(dir, &entry);
+    let backups = match entry.replaces.last() {
         Some(dead) if resumes => Some(EarlierBackups::search(&service, vec![dead.clone()], None)?),
         _ => joins_others.then(EarlierBackups::default),
     };
     let incoming = backups.map(|backups| Incoming { backups, ..Incoming::default() });
-    let card = incoming.map(|incoming| Card::plan(&service, incoming)).transpose()?;
+    let board = board.with_service(&service);
+    let card = incoming.map(|incoming| Card::plan(&board, incoming)).transpose()?;
     if let Some(card) = &card {
         card.describe(&mut plan);
     }
@@ -162,7 +170,7 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     };
     match (operation.agree(&plan), &decision.1) {
         (Ok(Some(agreement)), _) => {
-            Installer { service, dir, options, facts, record, settings, card, agreement }
+            Installer { board, service, dir, options, facts, record, settings, card, agreement }
                 .act(&decision, others, operation)
         }
         (Err(error), Some(Doubt::GiveUp(problem))) => {
@@ -269,18 +277,24 @@ impl Installer<'_> {
     }
 
     fn run_card(&self, phase: Phase) -> Result<()> {
-        self.card.iter().try_for_each(|card| card.run(phase, &self.service, self.agreement))
+        self.card.iter().try_for_each(|card| {
+            card.run(phase, &self.board.with_service(&self.service), self.agreement)
+        })
     }
 
     fn update_k3s(&self, waits: bool) -> Result<()> {
         let former = self.facts.installed.iter().flat_map(|old| &old.record.roster.boards);
-        follow(&self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(), waits)
+        follow(
+            &self.board.reinspect(),
+            &self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(),
+            waits,
+        )
     }
 
     fn rejoin(self, operation: &Operation) -> Result<()> {
         self.write_files()?;
         self.update_k3s(false)?;
-        rejoin::rejoin(None, operation)?;
+        rejoin::rejoin(None, &self.board.reinspect(), operation)?;
         removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls)
     }
 

@@ -11,6 +11,7 @@ use bramble_core::pb::etcdserverpb::Member;
 
 use super::arguments::RecoverArgs;
 use crate::board::machine::store::{Store, Summary};
+use crate::board::model::board::Board;
 use crate::board::model::remote::probe::{self, Probe, Target};
 use crate::board::model::remote::waiting::Waiting;
 use crate::board::model::service::{Service, Unit};
@@ -27,12 +28,12 @@ pub fn run(args: &RecoverArgs, invocation: &Invocation) -> Result<()> {
         Kind::Recover,
         Some("sudo bramble cluster recover".into()),
         invocation,
-        |operation| recover(args.board.as_deref(), operation),
+        |board, operation| recover(args.board.as_deref(), board, operation),
     )
 }
 
-fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
-    let service = &Service::inspect()?;
+fn recover(named: Option<&str>, board: &Board, operation: &Operation) -> Result<()> {
+    let service = board.service()?;
     if let Some(name) = named.filter(|name| *name != service.config.name) {
         let cause = format!(
             "this command recovers the board that it runs on, which is {}",
@@ -78,7 +79,7 @@ fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
     // An interrupted run may have ended before the restart.
     let restarts_k3s = is_needed || operation.is_resumed;
     if restarts_k3s {
-        plan.lines.extend(follow::restart_plan(service).lines);
+        plan.lines.extend(follow::restart_plan(board).lines);
     }
     if operation.agree(&plan)?.is_none() {
         return Ok(());
@@ -91,7 +92,7 @@ fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
     check_has_recovered(service)?;
     println_escaped!("{} serves alone. Restart any other API servers.", own.target.name);
     service.print_rejoin_step();
-    if restarts_k3s { follow::restart_on_new_store() } else { Ok(()) }
+    if restarts_k3s { follow::restart_on_new_store(board) } else { Ok(()) }
 }
 
 /// Asks the running member, or reads the store of a stopped one.

@@ -28,6 +28,7 @@ use super::arguments::RejoinArgs;
 use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::store::{Aside, Store, Summary};
+use crate::board::model::board::Board;
 use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
 use crate::board::model::remote::membership::{self, ClusterView, Quorum};
 use crate::board::model::remote::probe::{self, Probe, Target};
@@ -41,9 +42,10 @@ use crate::terminal::{Plan, Question, Result, failure};
 /// One run of the command.
 struct Rejoiner<'a> {
     operation: &'a Operation,
+    board: &'a Board,
     service: &'a Service,
     roster: &'a Roster,
-    board: &'a RosterEntry,
+    entry: &'a RosterEntry,
     /// The boards whose cluster this one may join.
     sources: Vec<Target>,
     /// Whether the operator has agreed to give up data that the cluster may lack.
@@ -63,30 +65,30 @@ pub fn run(args: &RejoinArgs, invocation: &Invocation) -> Result<()> {
     let source = args.board.as_deref();
     let line =
         format!("sudo bramble cluster rejoin {}", source.map(shell_argument).unwrap_or_default());
-    operation::run(Kind::Rejoin, Some(line.trim_end().into()), invocation, |operation| {
-        rejoin(source, operation)
+    operation::run(Kind::Rejoin, Some(line.trim_end().into()), invocation, |board, operation| {
+        rejoin(source, board, operation)
     })
 }
 
 /// The same, within a command that holds the lock.
-pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
-    let service = Service::inspect()?;
+pub fn rejoin(source: Option<&str>, board: &Board, operation: &Operation) -> Result<()> {
+    let service = board.service()?;
     service.check_is_not_forced()?;
     service.check_disk_is_mounted()?;
-    let Some((roster, board)) = &service.boards else {
+    let Some((roster, entry)) = &service.boards else {
         return Err(failure("this board has no cluster settings")
             .hint("copy its folder here, and run `sudo bramble cluster install`"));
     };
-    let sources = sources(&service, board, source)?;
+    let sources = sources(service, entry, source)?;
     let mut rejoiner =
-        Rejoiner { operation, service: &service, roster, board, sources, is_confirmed: false };
+        Rejoiner { operation, board, service, roster, entry, sources, is_confirmed: false };
     let unit = service.settled_unit()?;
     let own =
         unit.is_running().then(|| probe::one(&service.local_target(), &service.tls).ok()).flatten();
     if operation.is_resumed && own.as_ref().is_some_and(|own| rejoiner.has_joined(own)) {
-        println_lossy!("The interrupted run has already made {} a voting member.", board.name);
-        let agreement = operation.agree(&follow::restart_plan(&service))?;
-        return agreement.map_or(Ok(()), |_| follow::restart_on_new_store());
+        println_lossy!("The interrupted run has already made {} a voting member.", entry.name);
+        let agreement = operation.agree(&follow::restart_plan(board))?;
+        return agreement.map_or(Ok(()), |_| follow::restart_on_new_store(board));
     }
     if operation.consent.dry_run {
         return rejoiner.describe(own.as_ref(), source.is_some());
@@ -96,21 +98,21 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     let RunningCluster { mut quorum, source } = prepared?;
     operation.agree(&Plan::default())?;
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
-    quorum.complete(board, identity.member_id)?;
-    let restarted = follow::restart_on_new_store();
-    match super::report::voters(&quorum.view.members, roster, board, &service.tls).first() {
+    quorum.complete(entry, identity.member_id)?;
+    let restarted = follow::restart_on_new_store(board);
+    match super::report::voters(&quorum.view.members, roster, entry, &service.tls).first() {
         Some(next) => println_lossy!("Next, on {next}: sudo bramble cluster rejoin {source}"),
         None => println_lossy!("Next: sudo bramble status"),
     }
     restarted
 }
 
-fn sources(service: &Service, board: &RosterEntry, source: Option<&str>) -> Result<Vec<Target>> {
+fn sources(service: &Service, entry: &RosterEntry, source: Option<&str>) -> Result<Vec<Target>> {
     let mut sources = service.other_boards();
     sources.retain(|target| source.is_none_or(|name| name == target.name));
     let problem = match source {
         _ if !sources.is_empty() => return Ok(sources),
-        Some(name) if name == board.name => {
+        Some(name) if name == entry.name => {
             format!("this board is {name}, whose data is to stay: run this on the other boards")
         }
         Some(name) => format!(
@@ -144,9 +146,9 @@ impl Rejoiner<'_> {
         };
         println_escaped!(
             "{} would join the cluster of {source}, and move any other store aside.",
-            self.board.name
+            self.entry.name
         );
-        self.operation.agree(&follow::restart_plan(self.service)).map(drop)
+        self.operation.agree(&follow::restart_plan(self.board)).map(drop)
     }
 
     /// Whether the running member has a quorum together with a source.
@@ -195,7 +197,7 @@ impl Rejoiner<'_> {
         let cluster = found.quorum.view.clone();
         let running = own.filter(|own| !own.has_quorum);
         if let Some(member) =
-            running.and_then(|own| listed(&cluster, self.board, own.cluster_id, own.member_id))
+            running.and_then(|own| listed(&cluster, self.entry, own.cluster_id, own.member_id))
         {
             return check_is_learner(member).map(|()| found);
         }
@@ -203,7 +205,7 @@ impl Rejoiner<'_> {
         if !self.is_replaced(&Store::inspect(config)?, &found)? || self.operation.consent.dry_run {
             return Ok(found);
         }
-        self.operation.agree(&follow::restart_plan(self.service))?;
+        self.operation.agree(&follow::restart_plan(self.board))?;
         self.service.stop()?;
         // The member may have written since its inspection.
         let (store, _lock) = Store::lock(&config.data_dir, config.wal_dir.as_deref())?;
@@ -214,7 +216,7 @@ impl Rejoiner<'_> {
         folder::remove(FOUNDING_SETTINGS)?;
         found.quorum.admit(
             self.roster,
-            &RosterEntry { replaces: vec![self.board.name.clone()], ..self.board.clone() },
+            &RosterEntry { replaces: vec![self.entry.name.clone()], ..self.entry.clone() },
         )?;
         self.service.move_store_aside(Aside::Old)?;
         // The server refuses to start on the temporary files of an interrupted restore.
@@ -226,7 +228,7 @@ impl Rejoiner<'_> {
     fn is_replaced(&mut self, store: &Store, found: &RunningCluster) -> Result<bool> {
         let store = store.intact().cloned().unwrap_or_default();
         let fate =
-            decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view)?;
+            decide(&store, self.service.config.dirs().verdict(), self.entry, &found.quorum.view)?;
         if fate == Fate::GiveUp && !self.is_confirmed {
             let fact =
                 format!("This board has writes of its own, up to revision {}.", store.revision);
@@ -238,7 +240,7 @@ impl Rejoiner<'_> {
     /// Stops a member that has a quorum, if the operator has named a board of another cluster, or
     /// one that may be waiting for this quorum to end.
     fn leave_quorum(&mut self, own: &Probe, is_source_named: bool) -> Result<()> {
-        let name = &self.board.name;
+        let name = &self.entry.name;
         if !is_source_named {
             return Err(failure(format!("{name} is a healthy member of a cluster with a quorum")).remedy(
                 "To give up its data for that of a recovered or restored board, name that board: `sudo bramble cluster rejoin \
@@ -345,13 +347,13 @@ pub enum Fate {
 pub fn decide(
     store: &Summary,
     verdict: Option<Verdict>,
-    board: &RosterEntry,
+    entry: &RosterEntry,
     cluster: &ClusterView,
 ) -> Result<Fate> {
     if verdict == Some(Verdict::Clone) {
         return Err(failure(format!(
             "this board is a copy of {}, which a rejoin would evict",
-            board.name
+            entry.name
         )));
     }
     // Only a forced new cluster removes a member that the cluster still has.
@@ -362,7 +364,7 @@ pub fn decide(
     // The ids are not enough: a forced cluster keeps them, and so does a restore with the old
     // token.
     let may_be_member = verdict.is_none() && !store.is_alone() && !has_abandoned && !is_restored;
-    if may_be_member && let Some(member) = listed(cluster, board, store.cluster_id, store.member_id)
+    if may_be_member && let Some(member) = listed(cluster, entry, store.cluster_id, store.member_id)
     {
         return check_is_learner(member).map(|()| Fate::Keep);
     }
@@ -375,12 +377,12 @@ pub fn decide(
 /// The cluster's member with these ids, if it is at `board`.
 fn listed<'c>(
     cluster: &'c ClusterView,
-    board: &RosterEntry,
+    entry: &RosterEntry,
     cluster_id: u64,
     member_id: u64,
 ) -> Option<&'c Member> {
     let is_own = |member: &&Member| {
-        member.id == member_id && member.peer_ur_ls.contains(&board.url(PEER_PORT))
+        member.id == member_id && member.peer_ur_ls.contains(&entry.url(PEER_PORT))
     };
     if cluster.id == cluster_id { cluster.members.iter().find(is_own) } else { None }
 }

@@ -12,6 +12,7 @@ use super::{enter, inspect, invitation, leave};
 use crate::board::cluster;
 use crate::board::machine::access;
 use crate::board::machine::paths::CLAIM;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::roster::RosterFile;
 use crate::board::model::remote::link::{self, respond};
@@ -31,23 +32,24 @@ pub fn run(
         return serve(argument);
     }
     let _lock = lock()?;
-    operation::run(Kind::Servers, None, invocation, |operation| {
-        take_by_hand(name, argument, timeout, operation)
+    operation::run(Kind::Servers, None, invocation, |board, operation| {
+        take_by_hand(board, name, argument, timeout, operation)
     })
 }
 
 fn take_by_hand(
+    board: &Board,
     name: &str,
     argument: Option<&str>,
     timeout: Duration,
     operation: &Operation,
 ) -> Result<()> {
-    let record = inspect::record()?;
+    let record = inspect::record(board)?;
     let remedy = "See \"Without ssh\" in /usr/share/doc/bramble/docs/k3s-servers.md";
     let unknown = || misuse("unknown step, or wrong argument").remedy(remedy);
     let step = match (name, argument) {
         ("prepare", Some(dir)) => {
-            check_can_prepare(Path::new(dir))?;
+            check_can_prepare(board, Path::new(dir))?;
             Step::Prepare(folder_files(Path::new(dir)).map_err(failure)?)
         }
         ("install", None) => Step::Install(record.converted.is_some(), record.converted),
@@ -61,7 +63,7 @@ fn take_by_hand(
         (_, Some(_)) => return Err(unknown()),
     };
     claim()?;
-    let record = take(&step, timeout, "", operation)?;
+    let record = take(board, &step, timeout, "", operation)?;
     if let (Some(end), Stage::Held | Stage::Drained) = (record.log_end, record.stage) {
         println_lossy!("The log ends at term {}, index {}.", end.term, end.index);
     }
@@ -70,9 +72,10 @@ fn take_by_hand(
 }
 
 /// The checks of a coordinator, as far as one board can make them.
-fn check_can_prepare(dir: &Path) -> Result<()> {
+fn check_can_prepare(board: &Board, dir: &Path) -> Result<()> {
     let RosterFile { roster, this, .. } = RosterFile::read(dir)?;
     let report = inspect::report(
+        board,
         &roster.boards,
         &this.ok_or_else(|| failure("name this board's folder inside that directory"))?,
     )?;
@@ -112,8 +115,8 @@ fn serve(address: Option<&str>) -> Result<()> {
         match request {
             AgentRequest::Cluster(request) => cluster::agent::answer(request),
             AgentRequest::Report { boards, this } => {
-                respond(operation::run(Kind::Servers, None, &agreed(true), |_| {
-                    inspect::named(&boards, this)
+                respond(operation::run(Kind::Servers, None, &agreed(true), |board, _| {
+                    inspect::named(board, &boards, this)
                 }))
             }
             AgentRequest::Invite => respond(invitation::issue()),
@@ -122,12 +125,14 @@ fn serve(address: Option<&str>) -> Result<()> {
             }
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
-                respond(claim().and_then(|()| inspect::verified_record()));
+                respond(claim().and_then(|()| inspect::verified_record(&Board::inspect())));
             }
-            AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::verified_record())),
+            AgentRequest::Claim => {
+                respond(check_claim().and_then(|()| inspect::verified_record(&Board::inspect())))
+            }
             AgentRequest::Take { step, wait_secs, recipient } => {
-                let take = |operation: &Operation| {
-                    take(&step, Duration::from_secs(wait_secs), &recipient, operation)
+                let take = |board: &Board, operation: &Operation| {
+                    take(board, &step, Duration::from_secs(wait_secs), &recipient, operation)
                 };
                 respond(
                     check_claim()
@@ -163,12 +168,13 @@ fn check_claim() -> Result<()> {
 
 /// `recipient` is as in [`AgentRequest::Take`].
 fn take(
+    board: &Board,
     step: &Step,
     timeout: Duration,
     recipient: &str,
     operation: &Operation,
 ) -> Result<Handover> {
-    let record = &mut inspect::verified_record()?;
+    let record = &mut inspect::verified_record(board)?;
     if !step.stages().contains(&record.stage) {
         let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
         return Err(failure(format!(
@@ -184,23 +190,25 @@ fn take(
     }
     let outcome = match step {
         Step::Prepare(files) => enter::prepare(record, files),
-        Step::Hold => enter::hold(record),
-        Step::Convert => enter::convert(record),
-        Step::Retire => enter::retire(record),
-        Step::Install(founds, converted) => enter::install(record, *founds, *converted, operation),
-        Step::Start => enter::start(record, timeout),
-        Step::Finish => enter::finish(recipient, operation),
+        Step::Hold => enter::hold(board, record),
+        Step::Convert => enter::convert(board, record),
+        Step::Retire => enter::retire(board, record),
+        Step::Install(founds, converted) => {
+            enter::install(board, record, *founds, *converted, operation)
+        }
+        Step::Start => enter::start(board, record, timeout),
+        Step::Finish => enter::finish(board, recipient, operation),
         Step::Pause => leave::pause(record),
-        Step::Drain(converted) => leave::drain(record, *converted),
-        Step::Resume => leave::resume(record),
-        Step::Restore => leave::restore(record, timeout),
-        Step::Revert => leave::revert(record),
-        Step::Release => leave::release(record, timeout),
-        Step::Join(server) => leave::join(record, server, timeout),
-        Step::Abandon => leave::abandon(record),
-        Step::Clean => leave::clean(),
+        Step::Drain(converted) => leave::drain(board, record, *converted),
+        Step::Resume => leave::resume(board, record),
+        Step::Restore => leave::restore(board, record, timeout),
+        Step::Revert => leave::revert(board, record),
+        Step::Release => leave::release(board, record, timeout),
+        Step::Join(server) => leave::join(board, record, server, timeout),
+        Step::Abandon => leave::abandon(board, record),
+        Step::Clean => leave::clean(board),
     };
-    outcome.and_then(|()| inspect::record())
+    outcome.and_then(|()| inspect::record(&board.reinspect()))
 }
 
 fn stage_name(stage: Stage) -> String {

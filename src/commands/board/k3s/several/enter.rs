@@ -22,12 +22,11 @@ use crate::board::k3s::single::{enter, etcd_duties, sqlite};
 use crate::board::machine::folder::{self, CA_CERT, CREATED};
 use crate::board::machine::paths::HANDOVER_DIR;
 use crate::board::machine::store::{self, Aside, discard_staging, open_stopped};
+use crate::board::model::board::Board;
 use crate::board::model::k3s::datastore::is_tombstone;
 use crate::board::model::k3s::facts::{self, API_SERVERS};
 use crate::board::model::k3s::installation::host_name;
-use crate::board::model::k3s::{
-    Datastore, Handover, Installation, LogEnd, Role, Settings, Stage, handover,
-};
+use crate::board::model::k3s::{Datastore, Handover, LogEnd, Role, Settings, Stage, handover};
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::roster::{RosterEntry, RosterFile};
 use crate::board::model::service::encryption::Encryption;
@@ -92,13 +91,13 @@ pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<()> 
 }
 
 /// Stops k3s and with it etcd, and gives the service its disk and its settings.
-pub fn hold(record: &mut Handover) -> Result<()> {
+pub fn hold(board: &Board, record: &mut Handover) -> Result<()> {
     // The record of an earlier hold, which the owner has lifted, must not become valid again.
     record.enter(Stage::Prepared)?;
     if record.converted.take().is_some() {
-        clear_store(&Service::inspect()?)?;
+        clear_store(board.service()?)?;
     }
-    let node = Node::inspect()?;
+    let node = Node::inspect(&board.reinspect())?;
     let (dir, proposal) = propose(&node)?;
     let service = &node.service;
     clear_store(service)?;
@@ -128,9 +127,9 @@ fn clear_store(service: &Service) -> Result<()> {
 
 /// Converts etcd's member, and then makes that state a cluster of its own. Each conversion is
 /// compared with its source.
-pub fn convert(record: &mut Handover) -> Result<()> {
-    let service = Service::inspect()?;
-    let settings = Installation::read()?.settings;
+pub fn convert(board: &Board, record: &mut Handover) -> Result<()> {
+    let service = board.service()?;
+    let settings = &board.k3s()?.settings;
     clear_store(&service)?;
     let scratch = Scratch::create(&settings)?;
     let convert = |from: PathBuf, config: &Config| {
@@ -153,10 +152,10 @@ pub fn convert(record: &mut Handover) -> Result<()> {
 
 /// Makes k3s select Bramble. The endpoint comes first, because without one and without its data k3s
 /// would found an empty etcd.
-pub fn retire(record: &mut Handover) -> Result<()> {
-    let service = Service::inspect()?;
-    let k3s = Installation::read()?;
-    let _etcd = lock_held_etcd(record)?;
+pub fn retire(board: &Board, record: &mut Handover) -> Result<()> {
+    let service = board.service()?;
+    let k3s = board.k3s()?;
+    let _etcd = lock_held_etcd(board, record)?;
     // Bramble takes etcd's address. `cluster install` adds the other members and the certificates.
     k3s.drop_in.write(&k3s.drop_in.with_endpoint(EMBEDDED_ETCD_URL))?;
     if let (Datastore::Etcd(dir), Some(kept)) = (k3s.datastore(&service), &record.etcd_member) {
@@ -172,25 +171,26 @@ pub fn retire(record: &mut Handover) -> Result<()> {
 /// Records the store's base revision: `converted`, or without a coordinator the revision at which
 /// this board has joined.
 pub fn install(
+    board: &Board,
     record: &mut Handover,
     founds: bool,
     converted: Option<i64>,
     operation: &Operation,
 ) -> Result<()> {
-    if founds && !Service::inspect()?.config.dirs().member.exists() {
+    if founds && !board.service()?.config.dirs().member.exists() {
         return Err(failure("the converted store is missing"));
     }
     let options = InstallArgs { new_cluster: founds, yes: !founds, ..InstallArgs::default() };
-    install::install(&staged_folder(), &options, operation)?;
-    let base = converted.map_or_else(|| Service::inspect()?.start_for_revision(), Ok)?;
+    install::install(&staged_folder(), &options, board, operation)?;
+    let base = converted.map_or_else(|| board.reinspect().service()?.start_for_revision(), Ok)?;
     record.log_end.get_or_insert_default().contents = Some((base, 0));
     record.enter(Stage::Installed)
 }
 
 /// Starts k3s, and waits until this very server has written.
-pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
-    let service = Service::inspect()?;
-    let k3s = Installation::read()?;
+pub fn start(board: &Board, record: &mut Handover, timeout: Duration) -> Result<()> {
+    let service = board.service()?;
+    let k3s = board.k3s()?;
     service.enable()?;
     let revision = service.start_for_revision()?;
     let is_server = matches!(k3s.role, Role::Server(_));
@@ -226,15 +226,15 @@ fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
 
 /// Takes over etcd's duties, and takes a backup. `recipient` is the public key that the owner has
 /// created for it, or empty.
-pub fn finish(recipient: &str, operation: &Operation) -> Result<()> {
-    let k3s = Installation::read()?;
+pub fn finish(board: &Board, recipient: &str, operation: &Operation) -> Result<()> {
+    let k3s = board.k3s()?;
     if matches!(k3s.role, Role::Server(_)) && !is_tombstone(&k3s.sqlite_path()) {
         sqlite::retire(&k3s.sqlite_path())?;
     }
     // Only a switch has staged a folder.
     if staged_folder().exists() {
-        etcd_duties::assume(&k3s.settings, Encryption::of(recipient), operation)?;
+        etcd_duties::assume(board, &k3s.settings, Encryption::of(recipient), operation)?;
     }
-    enter::back_up()?;
+    enter::back_up(&board.reinspect())?;
     Handover::remove()
 }

@@ -20,6 +20,7 @@ use crate::board::k3s::single::proposal::Proposal;
 use crate::board::k3s::single::{Wishes, etcd_duties};
 use crate::board::machine::store::open_stopped;
 use crate::board::model::backups::installed_destination;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::config::ENDPOINT;
 use crate::board::model::k3s::facts::{self, API_SERVERS};
 use crate::board::model::k3s::{
@@ -43,11 +44,11 @@ const CRITICAL: &str = "cluster-cidr cluster-dns cluster-domain disable disable-
                         flannel-ipv6-masq secrets-encryption secrets-encryption-provider service-cidr supervisor-metrics";
 
 /// The board's record. Without one, its settings tell the stage.
-pub fn record() -> Result<Handover> {
+pub fn record(board: &Board) -> Result<Handover> {
     if let Some(record) = Handover::read()? {
         return Ok(record);
     }
-    Ok(match Service::inspect()?.boards {
+    Ok(match &board.service()?.boards {
         Some((roster, _)) => Handover::new(
             Direction::Leave,
             roster.boards.iter().map(RosterEntry::argument).collect(),
@@ -58,19 +59,17 @@ pub fn record() -> Result<Handover> {
 
 /// Like [`record`], with the stage that is safe if k3s has run in spite of the hold, as it can
 /// outside its unit.
-pub fn verified_record() -> Result<Handover> {
-    let mut record = record()?;
+pub fn verified_record(board: &Board) -> Result<Handover> {
+    let mut record = record(board)?;
     match record.stage {
-        Stage::Held | Stage::Converted if lock_held_etcd(&record).is_err() => {
+        Stage::Held | Stage::Converted if lock_held_etcd(board, &record).is_err() => {
             record.stage = Stage::Prepared
         }
-        Stage::Installed if !record.has_served && shows_writes(&record) => {
+        Stage::Installed if !record.has_served && shows_writes(board, &record) => {
             record = record.into_started()
         }
         // k3s removes this flag at its first start after the restore.
-        Stage::Restored
-            if !Installation::read()?.settings.server_dir().join("db/reset-flag").exists() =>
-        {
+        Stage::Restored if !board.k3s()?.settings.server_dir().join("db/reset-flag").exists() => {
             record.stage = Stage::Releasing;
         }
         _ => {}
@@ -80,9 +79,9 @@ pub fn verified_record() -> Result<Handover> {
 
 /// Keeps the embedded etcd from starting, unless it is retired. Fails if it runs, or if its log no
 /// longer ends as `record` says.
-pub fn lock_held_etcd(record: &Handover) -> Result<Option<EtcdMember>> {
-    let service = Service::inspect()?;
-    let Datastore::Etcd(dir) = Installation::read()?.datastore(&service) else { return Ok(None) };
+pub fn lock_held_etcd(board: &Board, record: &Handover) -> Result<Option<EtcdMember>> {
+    let service = board.service()?;
+    let Datastore::Etcd(dir) = board.k3s()?.datastore(&service) else { return Ok(None) };
     let etcd = EtcdMember::open(&DataDir::at(&dir).member, None, &service.config)?;
     if record.log_end == Some(LogEnd::of_etcd(&etcd)) {
         Ok(Some(etcd))
@@ -94,8 +93,8 @@ pub fn lock_held_etcd(record: &Handover) -> Result<Option<EtcdMember>> {
 /// Whether the store is known to have writes after its base revision. This misses a deletion in a
 /// running store, and any write in one that does not respond, so `revert` stops the service and
 /// checks again.
-fn shows_writes(record: &Handover) -> bool {
-    let (Some(base), Ok(service)) = (record.base_revision(), Service::inspect()) else {
+fn shows_writes(board: &Board, record: &Handover) -> bool {
+    let (Some(base), Ok(service)) = (record.base_revision(), board.service()) else {
         return false;
     };
     if service.found.is_stopped() {
@@ -122,27 +121,27 @@ pub fn stopped_store_has_writes(service: &Service, base: i64) -> Result<bool> {
 }
 
 /// Like [`report`], for boards as the command line names them.
-pub fn named(boards: &[String], this: usize) -> Result<Report> {
+pub fn named(board: &Board, boards: &[String], this: usize) -> Result<Report> {
     let boards: Vec<RosterEntry> = boards
         .iter()
         .map(|text| RosterEntry::parse(text).map_err(failure))
         .collect::<Result<_>>()?;
-    report(&boards, boards.get(this).ok_or_else(|| failure("the request names no board"))?)
+    report(board, &boards, boards.get(this).ok_or_else(|| failure("the request names no board"))?)
 }
 
 /// Inspects the board `this`, which is one of `boards`.
-pub fn report(boards: &[RosterEntry], this: &RosterEntry) -> Result<Report> {
+pub fn report(board: &Board, boards: &[RosterEntry], this: &RosterEntry) -> Result<Report> {
     check_is_this_board(this)?;
-    for board in boards {
-        resolve(&board.authority(0))
+    for entry in boards {
+        resolve(&entry.authority(0))
             .map_err(|why| failure(why).remedy("Give the boards as NAME=ADDRESS"))?;
     }
-    let k3s = Installation::read()?;
+    let k3s = board.k3s()?;
     let server = matches!(k3s.role, Role::Server(_))
-        .then(|| describe_server(&k3s, boards, this))
+        .then(|| describe_server(board, k3s, boards, this))
         .transpose()?;
     let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
-    let mut report = Report { record: verified_record()?, server, ..Report::default() };
+    let mut report = Report { record: verified_record(board)?, server, ..Report::default() };
     let foreign_server = if is_led_elsewhere { fixed_server(&k3s.settings) } else { None };
     if let Some(url) = foreign_server {
         report.risks.push(format!(
@@ -152,10 +151,10 @@ pub fn report(boards: &[RosterEntry], this: &RosterEntry) -> Result<Report> {
     }
     let checked = match report.record.stage {
         Stage::Etcd => {
-            Node::inspect().and_then(|node| check_switch(&node, boards, this, &mut report))
+            Node::inspect(board).and_then(|node| check_switch(&node, boards, this, &mut report))
         }
         Stage::Bramble => {
-            Node::inspect().and_then(|node| check_leave(&node, foreign_server, &mut report))
+            Node::inspect(board).and_then(|node| check_leave(&node, foreign_server, &mut report))
         }
         _ => Ok(()),
     };
@@ -164,6 +163,7 @@ pub fn report(boards: &[RosterEntry], this: &RosterEntry) -> Result<Report> {
 }
 
 fn describe_server(
+    board: &Board,
     k3s: &Installation,
     boards: &[RosterEntry],
     this: &RosterEntry,
@@ -194,7 +194,7 @@ fn describe_server(
         ),
         has_joined: settings.is_on("server"),
         follows: boards.iter().position(|board| board.name != this.name && is_named(board)),
-        has_reached: match k3s.datastore(&Service::inspect()?) {
+        has_reached: match k3s.datastore(board.service()?) {
             Datastore::Bramble => Some(Direction::Switch),
             Datastore::Etcd(_) => Some(Direction::Leave),
             _ => None,
@@ -242,7 +242,7 @@ fn check_switch(
     report: &mut Report,
 ) -> Result<()> {
     let (_, proposal) = propose(node)?;
-    report.undecided_place = etcd_duties::undecided_place(&node.service, &node.k3s.settings)?;
+    report.undecided_place = etcd_duties::undecided_place(&node.board(), &node.k3s.settings)?;
     report.points = proposal.points();
     report.warnings = proposal.warnings;
     report.risks.extend(proposal.risks);

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::board::machine::folder;
 use crate::board::model::backups::installed_destination;
+use crate::board::model::board::Board;
 use crate::board::model::description::{Description, Earlier, KUBEADM_PKI, ServiceRecord, capture};
 use crate::board::model::k3s::facts::ask_for_bootstrap;
-use crate::board::model::k3s::{Installation, K3sRecord, carried_files, installer, node};
+use crate::board::model::k3s::{K3sRecord, carried_files, installer, node};
 use crate::board::model::prerequisites;
-use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::new_card::{Arrival, Card, EarlierBackups, Incoming, Joiner};
 use crate::board::operation::{self, Invocation, Kind, Operation};
@@ -73,8 +73,9 @@ pub struct SharedDestination {
 
 /// Describes this board.
 pub fn issue() -> Result<Invitation> {
-    let service = Service::inspect()?;
-    let files = capture(&carried_files(&service), None)?;
+    let board = &Board::inspect();
+    let service = board.service()?;
+    let files = capture(board, &carried_files(&service), None)?;
     // kubeadm passes its keys on by itself.
     let files = Attachments::new(
         files.iter().filter(|file| !file.path().starts_with(KUBEADM_PKI)).cloned(),
@@ -115,26 +116,27 @@ impl SharedDestination {
 /// Gives this member the settings that it lacks.
 pub fn accept(invitation: &Invitation, terms: &Terms, invocation: &Invocation) -> Accepted {
     let mut instructions = None;
-    let result = operation::run(Kind::Servers, None, invocation, |operation| {
-        instructions = apply(invitation, terms, operation)?;
+    let result = operation::run(Kind::Servers, None, invocation, |board, operation| {
+        instructions = apply(board, invitation, terms, operation)?;
         Ok(())
     });
     Accepted { instructions, error: result.err() }
 }
 
 fn apply(
+    board: &Board,
     invitation: &Invitation,
     terms: &Terms,
     operation: &Operation,
 ) -> Result<Option<Instructions>> {
     omit_details();
-    let service = &Service::inspect()?;
-    let (_, board) =
+    let service = board.service()?;
+    let (_, entry) =
         service.boards.as_ref().ok_or_else(|| failure("this board has not joined the cluster"))?;
     let scratch = tempfile::tempdir_in("/run")
         .map_err(|error| Fault::io("create a directory in", Path::new("/run"), &error))?;
     let shared = invitation.destination.as_ref();
-    let names = Vec::from_iter(board.replaces.iter().chain([&board.name]).cloned());
+    let names = Vec::from_iter(entry.replaces.iter().chain([&entry.name]).cloned());
     let destination = shared.map(|shared| shared.open(scratch.path())).transpose()?;
     let encoded = BASE64_STANDARD
         .decode(&invitation.description)
@@ -146,18 +148,18 @@ fn apply(
     let earlier = backups.place.destination().map(|found| {
         found.map(|destination| Earlier { destination, identities: &identities, ledger })
     });
-    let former_role = node::role(service, &board.name, &peer.files);
-    let is_replacement = !board.replaces.is_empty();
+    let former_role = node::role(service, board.k3s().ok(), &entry.name, &peer.files);
+    let is_replacement = !entry.replaces.is_empty();
     let has_history = former_role.is_some() || is_replacement;
-    let mut description = peer.for_board(&board.name, earlier, has_history)?.for_this_card()?;
+    let mut description = peer.for_board(&entry.name, earlier, has_history)?.for_this_card()?;
     if let (Some(record), Some(_)) = (&mut description.k3s, former_role) {
-        record.host_name.get_or_insert_with(|| board.name.clone());
+        record.host_name.get_or_insert_with(|| entry.name.clone());
     }
     let card = Card::plan(
-        service,
+        board,
         Incoming {
             arrival: Arrival::Join(Joiner {
-                name: board.name.clone(),
+                name: entry.name.clone(),
                 former_role,
                 is_replacement,
                 accepts_loss: terms.accepts_loss,
@@ -172,11 +174,11 @@ fn apply(
     let mut plan = Plan::default();
     card.describe(&mut plan);
     let Some(agreement) = operation.agree(&plan)? else { return Ok(None) };
-    card.run_all(service, agreement)?;
+    card.run_all(board, agreement)?;
     let (true, Some(record)) = (card.awaits_installer(), card.record()) else { return Ok(None) };
     Ok(Some(Instructions {
         line: installer::line(record),
         prerequisites: prerequisites::missing(Some(record)),
-        needs_sync: !Installation::read()?.drop_in.has_server_settings(),
+        needs_sync: !board.reinspect().k3s()?.drop_in.has_server_settings(),
     }))
 }

@@ -21,6 +21,7 @@ use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::machine::store::{Aside, discard_staging, move_files_aside, open_stopped};
 use crate::board::model::backups::k3s_copy;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::{
     Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover,
 };
@@ -38,8 +39,8 @@ pub fn pause(record: &mut Handover) -> Result<()> {
 
 /// Turns Bramble off, and records how far its member has come. `converted` is the revision with
 /// which the cluster began.
-pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<()> {
-    let service = turn_off()?;
+pub fn drain(board: &Board, record: &mut Handover, converted: Option<i64>) -> Result<()> {
+    let service = turn_off(board)?;
     record.log_end = None;
     match read_log_end(&service.config, converted) {
         Ok(end) => record.log_end = Some(end),
@@ -69,18 +70,18 @@ fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd> {
 }
 
 /// After a reboot, Bramble would take etcd's ports.
-fn turn_off() -> Result<Service> {
-    let service = Service::inspect_directories()?;
+fn turn_off(board: &Board) -> Result<&Service> {
+    let service = board.directories()?;
     service.disable()?;
     service.stop()?;
     Ok(service)
 }
 
 /// Gives up the return before k3s has started on etcd.
-pub fn resume(record: &mut Handover) -> Result<()> {
+pub fn resume(board: &Board, record: &mut Handover) -> Result<()> {
     record.enter(Stage::Paused)?;
-    let service = Service::inspect()?;
-    let k3s = Installation::read()?;
+    let service = board.service()?;
+    let k3s = board.k3s()?;
     if matches!(k3s.role, Role::Server(_)) {
         k3s.drop_in.write(&k3s.drop_in.with_folder()?)?;
         if record.etcd_member.is_none() {
@@ -94,16 +95,17 @@ pub fn resume(record: &mut Handover) -> Result<()> {
 }
 
 /// Has k3s found a new etcd with the store's data and revisions, by its own restore.
-pub fn restore(record: &mut Handover, timeout: Duration) -> Result<()> {
-    let service = turn_off()?;
-    let k3s = Installation::read()?;
+pub fn restore(board: &Board, record: &mut Handover, timeout: Duration) -> Result<()> {
+    let service = turn_off(board)?;
+    let k3s = board.k3s()?;
     let scratch = Scratch::create(&k3s.settings)?;
     let snapshot = scratch.save(&service.config)?;
     record.etcd_member = None;
     record.enter(Stage::Drained)?;
     clear_datastore(&k3s.settings)?;
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
-    let k3s = Installation::read()?;
+    let board = board.reinspect();
+    let k3s = board.k3s()?;
     reset_cluster(&k3s, &snapshot, timeout)?;
     if !matches!(k3s.datastore(&service), Datastore::Etcd(_)) {
         return Err(failure("k3s's restore has created no etcd"));
@@ -181,9 +183,9 @@ pub fn outdated_etcd() -> CommandError {
 
 /// Makes k3s select its old member of etcd, unless a client has written to Bramble in spite of the
 /// hold.
-pub fn revert(record: &mut Handover) -> Result<()> {
+pub fn revert(board: &Board, record: &mut Handover) -> Result<()> {
     if let (Stage::Installed, Some(base)) = (record.stage, record.base_revision()) {
-        let service = Service::inspect_directories()?;
+        let service = board.directories()?;
         service.stop()?;
         if stopped_store_has_writes(&service, base).inspect_err(|_| service.undo_stop())? {
             service.undo_stop();
@@ -193,13 +195,14 @@ pub fn revert(record: &mut Handover) -> Result<()> {
         }
     }
     record.enter(Stage::Reverting)?;
-    let service = turn_off()?;
+    let service = turn_off(board)?;
     if let Some(kept) =
         record.etcd_member.as_ref().filter(|kept| DataDir::of_member(kept).wal.exists())
     {
         rename(kept, &DataDir::at(parent(kept)).member)?;
     }
-    let k3s = Installation::read()?;
+    let board = board.reinspect();
+    let k3s = board.k3s()?;
     if !matches!(k3s.datastore(&service), Datastore::Etcd(_)) {
         return Err(failure("etcd's old data is missing").hint("mount its disk"));
     }
@@ -208,10 +211,10 @@ pub fn revert(record: &mut Handover) -> Result<()> {
 }
 
 /// Starts k3s on etcd, and waits until it is ready.
-pub fn release(record: &mut Handover, timeout: Duration) -> Result<()> {
+pub fn release(board: &Board, record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Releasing)?;
     handover::release()?;
-    if matches!(Installation::read()?.role, Role::Server(_)) {
+    if matches!(board.k3s()?.role, Role::Server(_)) {
         k3s::await_start("etcd", timeout, &|| true)?;
     }
     record.enter(Stage::Released)
@@ -219,9 +222,9 @@ pub fn release(record: &mut Handover, timeout: Duration) -> Result<()> {
 
 /// Starts k3s without data, so that it joins the etcd of `server`. Without that setting, it would
 /// found a cluster of its own.
-pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()> {
-    turn_off()?;
-    let k3s = Installation::read()?;
+pub fn join(board: &Board, record: &mut Handover, server: &str, timeout: Duration) -> Result<()> {
+    turn_off(board)?;
+    let k3s = board.k3s()?;
     if matches!(k3s.role, Role::Server(_)) {
         // k3s's certificate has its addresses, but may lack the owner's name for the board.
         let address = resolve(server)
@@ -236,19 +239,19 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
             join_file(&k3s.settings),
             &format!("server: \"https://{address}\"\n{}", token.unwrap_or_default()),
         )?;
-        if !Installation::read()?.settings.is_on("server") {
+        if !board.reinspect().k3s()?.settings.is_on("server") {
             return Err(failure("k3s has an empty `server` setting that overrides Bramble's file")
                 .hint("remove it"));
         }
         clear_datastore(&k3s.settings)?;
     }
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
-    release(record, timeout)
+    release(board, record, timeout)
 }
 
 /// Lets the next k3s on this board have a datastore of its own.
-pub fn abandon(record: &mut Handover) -> Result<()> {
-    let node = Node::inspect()?;
+pub fn abandon(board: &Board, record: &mut Handover) -> Result<()> {
+    let node = Node::inspect(board)?;
     if !node.facts.has_deserted_store() {
         return Err(failure("a k3s server uses the store"));
     }
@@ -257,9 +260,9 @@ pub fn abandon(record: &mut Handover) -> Result<()> {
 }
 
 /// Moves Bramble's store aside, and removes the settings of its cluster.
-pub fn clean() -> Result<()> {
-    let service = turn_off()?;
-    let settings = Installation::read()?.settings;
+pub fn clean(board: &Board) -> Result<()> {
+    let service = turn_off(board)?;
+    let settings = &board.k3s()?.settings;
     drop(Scratch::of(&settings));
     folder::remove(join_file(&settings))?;
     service.move_store_aside(Aside::Old)?;

@@ -20,16 +20,17 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::{self, Aside, Store, Summary};
 use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
+use crate::board::model::board::Board;
 use crate::board::model::k3s::files::keep_aside;
 use crate::board::model::k3s::installation::EXTRACTED_DIRS;
 use crate::board::model::k3s::journal::Original;
 use crate::board::model::k3s::{
-    Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files,
-    datastore, elections, facts, installer,
+    Datastore, Direction, Journal, K3sRecord, Snapshots, StoreKind, carried_files, datastore,
+    elections, facts, installer,
 };
 use crate::board::model::prerequisites;
 use crate::board::model::service::encryption::Encryption;
-use crate::board::model::service::{Service, k3s};
+use crate::board::model::service::k3s;
 use crate::board::new_card::{Card, Phase};
 use crate::board::operation::{Agreement, Operation};
 use crate::board::report;
@@ -75,8 +76,13 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
             && Snapshots::of(&node.k3s.settings).destination.is_some()
             && operation.agree(&retry)?.is_some()
         {
-            etcd_duties::take_over_snapshots(&node.k3s.settings, Encryption::Off, operation)?;
-            if Service::inspect()?.has_default_backups() {
+            etcd_duties::take_over_snapshots(
+                &node.board(),
+                &node.k3s.settings,
+                Encryption::Off,
+                operation,
+            )?;
+            if node.board().reinspect().service()?.has_default_backups() {
                 return Err(failure("the backups stay on this card")
                     .remedy("Remove the cause above, and run this again"));
             }
@@ -283,7 +289,7 @@ fn commit(
         println_escaped!("Moved etcd's data to {}.", kept.display());
     }
     // Until here, k3s's own datastore has needed its token and CAs.
-    proposal.card.iter().try_for_each(|card| card.run(Phase::Files, &node.service, agreement))
+    proposal.card.iter().try_for_each(|card| card.run(Phase::Files, &node.board(), agreement))
 }
 
 /// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's
@@ -293,7 +299,7 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     service.enable()?;
     let revision = service.start_for_revision()?;
     if node.facts.is_installed() {
-        report::print_installer_step(record, service);
+        report::print_installer_step(record, &node.board().reinspect());
     } else {
         print_installer_line(record);
     }
@@ -342,7 +348,7 @@ fn finish(node: &Node, journal: Journal, operation: &Operation) -> Result<()> {
     }
     println_lossy!("k3s runs on Bramble.");
     if node.facts.is_sole_server() {
-        for name in elections::remaining(&Installation::read()?.settings) {
+        for name in elections::remaining(&node.board().reinspect().k3s()?.settings) {
             println_escaped!(
                 "Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there."
             );
@@ -351,17 +357,17 @@ fn finish(node: &Node, journal: Journal, operation: &Operation) -> Result<()> {
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some())
         || node.facts.has_lost_snapshot_place
     {
-        etcd_duties::assume(&node.k3s.settings, Encryption::Off, operation)?;
+        etcd_duties::assume(&node.board(), &node.k3s.settings, Encryption::Off, operation)?;
     }
-    let backed_up = back_up();
+    let backed_up = back_up(&node.board().reinspect());
     journal.remove().and(backed_up).and(remounted)
 }
 
 /// Takes the first backup, and says so if it is on the card.
-pub fn back_up() -> Result<()> {
-    let service = Service::inspect()?;
-    let destination = installed_destination(&service);
-    let backed_up = destination.iter().try_for_each(|_| back_up_now(&service));
+pub fn back_up(board: &Board) -> Result<()> {
+    let service = board.service()?;
+    let destination = installed_destination(service);
+    let backed_up = destination.iter().try_for_each(|_| back_up_now(service));
     backed_up.map_err(|error| error.remedy("Remove the cause, and run `sudo bramble backup`"))?;
     if destination
         .is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR)))

@@ -8,10 +8,11 @@ use bramble_core::backup::Destination;
 use crate::board::machine::access::check_can_enter;
 use crate::board::machine::program;
 use crate::board::model::backups::{installed_destination, new_key};
+use crate::board::model::board::Board;
 use crate::board::model::k3s::snapshots::RETENTION;
 use crate::board::model::k3s::{Settings, Snapshots};
+use crate::board::model::service::Restart;
 use crate::board::model::service::encryption::Encryption;
-use crate::board::model::service::{Restart, Service};
 use crate::board::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming};
 use crate::board::operation::Operation;
 use crate::terminal::{Plan, Result};
@@ -21,13 +22,18 @@ const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
 
 /// Runs once k3s is up on Bramble. `encryption` has the key that the owner has already saved for
 /// the backups, if any.
-pub fn assume(settings: &Settings, encryption: Encryption, operation: &Operation) -> Result<()> {
+pub fn assume(
+    board: &Board,
+    settings: &Settings,
+    encryption: Encryption,
+    operation: &Operation,
+) -> Result<()> {
     if let Err(why) = remove_finalizers(settings) {
         println_escaped!(
             "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's k3s.md."
         );
     }
-    take_over_snapshots(settings, encryption, operation)
+    take_over_snapshots(board, settings, encryption, operation)
 }
 
 /// The plan's sentence about backups that the `card` sends to `place`.
@@ -43,9 +49,9 @@ pub fn announce(card: &Card, place: &Destination) -> String {
 
 /// The bucket or share of k3s's snapshots, if the backups would go there without the owner's choice
 /// about their encryption, and it may get a new key.
-pub fn undecided_place(service: &Service, settings: &Settings) -> Result<Option<String>> {
+pub fn undecided_place(board: &Board, settings: &Settings) -> Result<Option<String>> {
     let Some(destination) = Snapshots::of(settings).destination else { return Ok(None) };
-    let card = plan_card(service, destination, Encryption::Off)?;
+    let card = plan_card(board, destination, Encryption::Off)?;
     let place =
         card.undecided_destination().filter(|place| new_key::check_may_offer(place).is_ok());
     Ok(place.map(ToString::to_string))
@@ -58,11 +64,8 @@ pub fn offer_key(place: &str) -> Result<Encryption> {
 }
 
 /// The plan that sends the backups to the `destination` of k3s's snapshots.
-pub fn plan_card(
-    service: &Service,
-    destination: Destination,
-    encryption: Encryption,
-) -> Result<Card> {
+pub fn plan_card(board: &Board, destination: Destination, encryption: Encryption) -> Result<Card> {
+    let service = board.service()?;
     let access =
         if let Destination::Directory(dir) = &destination { check_can_enter(dir) } else { Ok(()) };
     let place = match access {
@@ -71,7 +74,7 @@ pub fn plan_card(
     };
     let backups = EarlierBackups::at(place, service, vec![service.config.name.clone()]);
     Card::plan(
-        service,
+        board,
         Incoming {
             arrival: Arrival::Convert,
             backups,
@@ -85,26 +88,28 @@ pub fn plan_card(
 /// failure, the status warns. Without `encryption`, an owner at a terminal is offered a key for a
 /// bucket or a share.
 pub fn take_over_snapshots(
+    board: &Board,
     settings: &Settings,
     encryption: Encryption,
     operation: &Operation,
 ) -> Result<()> {
     let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
     let place = destination.as_ref().map(ToString::to_string);
-    let mut service = Service::inspect()?;
+    let board = &board.reinspect();
+    let mut service = board.service()?.clone();
     if let Some(destination) = destination {
-        let mut card = plan_card(&service, destination.clone(), encryption)?;
+        let mut card = plan_card(board, destination.clone(), encryption)?;
         if let Some(undecided) = card.undecided_destination()
             && new_key::may_offer(undecided)
             && operation.consent.can_ask()
             && !operation.consent.dry_run
         {
-            card = plan_card(&service, destination, offer_key(&undecided.to_string())?)?;
+            card = plan_card(board, destination, offer_key(&undecided.to_string())?)?;
         }
         let mut plan = Plan::default();
         card.describe(&mut plan);
         let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
-        card.run_all(&service, agreement)?;
+        card.run_all(board, agreement)?;
         service.reread()?;
     }
     let is_taken_over = matches!(installed_destination(&service), Some(own @ Destination::Bucket(_)) if Some(own.to_string()) == place);

@@ -11,6 +11,7 @@ use bramble_core::server::offline::check_stopped;
 use super::plan::refused;
 use crate::board::machine::folder;
 use crate::board::machine::store::{Store, Summary};
+use crate::board::model::board::Board;
 use crate::board::model::k3s::drop_in::Texts;
 use crate::board::model::k3s::facts::StoreFacts;
 use crate::board::model::k3s::{Datastore, Installation, Journal, K3sFacts, StoreKind};
@@ -24,6 +25,7 @@ pub const EMBEDDED_ETCD_URL: &str = "https://127.0.0.1:2379";
 
 /// The board as the command has found it.
 pub struct Node {
+    board: Board,
     pub service: Service,
     pub k3s: Installation,
     pub journal: Option<Journal>,
@@ -33,13 +35,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Reads the settings of both services, and the store.
-    pub fn inspect() -> Result<Node> {
-        let service = Service::inspect()?;
+    /// Reads the store of `board`, and the journal.
+    pub fn inspect(board: &Board) -> Result<Node> {
+        let service = board.service()?.clone();
         service.check_uses_variables()?;
         service.check_disk_is_mounted()?;
         let store = Store::inspect(&service.config)?;
-        let k3s = Installation::read()?;
+        let k3s = board.k3s()?.clone();
         let journal = Journal::read()?;
         let facts = K3sFacts::gather(
             &k3s,
@@ -47,7 +49,19 @@ impl Node {
             StoreFacts::of(&service, &store, journal.as_ref()),
             journal.as_ref(),
         );
-        Ok(Node { service, k3s, journal, facts, store: store.intact().cloned() })
+        Ok(Node {
+            board: board.clone(),
+            service,
+            k3s,
+            journal,
+            facts,
+            store: store.intact().cloned(),
+        })
+    }
+
+    /// The board, with the settings that the command has given its service.
+    pub fn board(&self) -> Board {
+        self.board.with_service(&self.service)
     }
 
     /// Whether the service of a single board has no store, and waits for one. A restore or a move
@@ -59,17 +73,18 @@ impl Node {
 
     /// The datastore that k3s would select now.
     pub fn datastore_now(&self) -> Result<Datastore> {
-        Ok(Installation::read()?.datastore(&self.service))
+        Ok(self.board.reinspect().k3s()?.datastore(&self.service))
     }
 
     /// Fails unless k3s is stopped, and still has the datastore that the plan is based on.
     pub fn check_k3s_is_unchanged(&self) -> Result<()> {
-        let k3s = Installation::read()?;
+        let board = self.board.reinspect();
+        let k3s = board.k3s()?;
         let is_same = match (k3s.datastore(&self.service), &self.facts.datastore) {
             (Datastore::None, Datastore::Missing) => true,
             (now, planned) => now == *planned,
         };
-        if k3s.unit.is_some_and(|unit| !unit.is_stopped()) || !is_same {
+        if k3s.unit.as_ref().is_some_and(|unit| !unit.is_stopped()) || !is_same {
             return Err(failure("k3s has been started or changed meanwhile")
                 .remedy("Run this command again"));
         }

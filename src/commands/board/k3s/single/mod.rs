@@ -36,6 +36,7 @@ pub mod sqlite;
 use std::time::Duration;
 
 use super::arguments::{LeaveArgs, SwitchArgs};
+use crate::board::model::board::Board;
 use crate::board::model::k3s::Handover;
 use crate::board::operation::{self, Invocation, Kind};
 use crate::terminal::Result;
@@ -47,20 +48,22 @@ pub use inherit::Wishes;
 /// Runs `k3s switch`.
 pub fn switch(args: &SwitchArgs, invocation: &Invocation) -> Result<()> {
     let kind = if args.fresh { Kind::Fresh } else { Kind::Switch };
-    operation::run(kind, None, invocation, |operation| enter::run(&mut inspect()?, args, operation))
+    operation::run(kind, None, invocation, |board, operation| {
+        enter::run(&mut inspect(board)?, args, operation)
+    })
 }
 
 /// Runs `k3s leave`.
 pub fn leave(args: &LeaveArgs, invocation: &Invocation) -> Result<()> {
-    operation::run(Kind::Switch, None, invocation, |operation| {
-        leave::run(&inspect()?, operation, Duration::from_secs(args.wait.into()))
+    operation::run(Kind::Switch, None, invocation, |board, operation| {
+        leave::run(&inspect(board)?, operation, Duration::from_secs(args.wait.into()))
     })
 }
 
-fn inspect() -> Result<Node> {
+fn inspect(board: &Board) -> Result<Node> {
     // Even a damaged record shows that the other servers are involved.
     Handover::read()?;
-    Node::inspect()
+    Node::inspect(board)
 }
 
 impl SwitchArgs {

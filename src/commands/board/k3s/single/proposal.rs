@@ -81,7 +81,7 @@ impl Proposal {
                 bootstrap,
                 ..Incoming::default()
             };
-            proposal.card = Some(Card::plan(&node.service, incoming)?);
+            proposal.card = Some(Card::plan(&node.board(), incoming)?);
         }
         if node.facts.store.kind != StoreKind::Shared {
             proposal.describe_access(node);
@@ -257,7 +257,7 @@ impl Proposal {
                     self.risks
                         .push("the disk is mounted within k3s's directory, so k3s's uninstaller would delete the store".into());
                 }
-                self.warnings.extend(place.warnings()?);
+                self.warnings.extend(place.warnings(&node.board())?);
                 self.place = Some(place);
             }
             Err(error) => self.risks.push(format!(
@@ -315,7 +315,7 @@ impl Proposal {
                 && node.service.has_default_backups()
                 && let Some(place) = destination
             {
-                let card = etcd_duties::plan_card(&node.service, place.clone(), Encryption::Off)?;
+                let card = etcd_duties::plan_card(&node.board(), place.clone(), Encryption::Off)?;
                 match card.why_backups_stay() {
                     Some(why) => {
                         self.risks.push(format!("backups cannot go to {place}, because {why}"))

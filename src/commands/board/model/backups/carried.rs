@@ -7,6 +7,7 @@ use bramble_core::backup::Attachments;
 use bramble_core::data_dir::DataDir;
 
 use crate::board::machine::folder;
+use crate::board::model::board::Board;
 use crate::board::model::description::{BackupTarget, Description, KUBEADM_PKI, capture};
 use crate::board::model::k3s::K3sRecord;
 use crate::board::model::k3s::files::{CONFIG_DIR, NODE_PASSWORD};
@@ -16,11 +17,11 @@ use crate::terminal::Result;
 /// `bramble-files.path` watches the same paths.
 pub const PLACES: [&str; 4] = [TOKEN, NODE_PASSWORD, CONFIG_DIR, KUBEADM_PKI];
 
-/// Updates the copy in `dirs`, and returns whether the change calls for a backup.
+/// Updates the copy in `dirs` from the board as it is now, and returns whether the change calls for a backup.
 /// `target` is the one that the backups are about to get.
 pub fn refresh(dirs: &DataDir, target: Option<&BackupTarget>) -> Result<bool> {
     let copy = Attachments::load(&dirs.carried_files()).ok();
-    let files = capture(&copy.clone().unwrap_or_default(), target)?;
+    let files = capture(&Board::inspect(), &copy.clone().unwrap_or_default(), target)?;
 
     // A restore or a switch may have replaced the copy, and the store, meanwhile.
     let _lock = folder::lock_records();

@@ -19,6 +19,7 @@ use super::{carried, directory};
 use crate::board::machine::access;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::model::board::Board;
 use crate::board::model::description::BackupTarget;
 use crate::board::model::lockout;
 use crate::board::model::service::encryption::{CHOICES, KeyPolicy};
@@ -215,7 +216,7 @@ pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
 /// Adds the remedy for a failed backup, if `destination` is closed or its disk is a new one.
 pub fn advise(error: CommandError, destination: Option<&Destination>) -> CommandError {
     if let Some(Finding { message, command: Some(command), .. }) =
-        destination.and_then(lockout::of_backups)
+        destination.and_then(|place| lockout::of_backups(place, &Board::inspect()))
     {
         return error.remedy(format!("{message} Run: {command}"));
     }

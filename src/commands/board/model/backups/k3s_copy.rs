@@ -32,6 +32,7 @@ use super::objects;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, K3S_COPY_ERROR};
 use crate::board::machine::store::{move_files_aside, open_stopped};
 use crate::board::machine::{disks, folder};
+use crate::board::model::board::Board;
 use crate::board::model::description::{BackupTarget, ServiceRecord};
 use crate::board::model::k3s::installation::Activity;
 use crate::board::model::k3s::{Installation, K3sFacts, Role, Settings, State, StoreKind, state};
@@ -111,21 +112,21 @@ impl Note {
 }
 
 /// Renews the snapshot if it is due. After a failure, the previous one stays, and the status warns.
-pub fn refresh_or_warn(service: &Service) {
-    refresh_and_record(service, Occasion::Routine);
+pub fn refresh_or_warn(board: &Board) {
+    refresh_and_record(board, Occasion::Routine);
 }
 
 /// Like [`refresh_or_warn`], at the end of k3s's process. A k3s that keeps crashing would wear the
 /// card, so only a requested stop counts.
-pub fn refresh_after_exit(service: &Service) {
+pub fn refresh_after_exit(board: &Board) {
     if k3s::has_stop_job() {
-        refresh_and_record(service, Occasion::K3sHasStopped);
+        refresh_and_record(board, Occasion::K3sHasStopped);
     }
 }
 
-fn refresh_and_record(service: &Service, occasion: Occasion) {
+fn refresh_and_record(board: &Board, occasion: Occasion) {
     let server = running_server();
-    let Err(error) = refresh(service, occasion) else {
+    let Err(error) = refresh(board, occasion) else {
         _ = folder::remove_unsynced(K3S_COPY_ERROR);
         return;
     };
@@ -162,13 +163,13 @@ impl K3sCopy {
 }
 
 /// The snapshot of this board's k3s.
-pub fn find(service: &Service) -> Option<K3sCopy> {
-    K3sCopy::at(&Installation::read().ok()?.settings.server_dir(), service)
+pub fn find(board: &Board) -> Option<K3sCopy> {
+    K3sCopy::at(&board.k3s().ok()?.settings.server_dir(), board.service().ok()?)
 }
 
 /// The directories with the snapshots that were set aside, oldest first.
-pub fn set_aside_dirs() -> Vec<PathBuf> {
-    let Ok(k3s) = Installation::read() else { return Vec::new() };
+pub fn set_aside_dirs(board: &Board) -> Vec<PathBuf> {
+    let Ok(k3s) = board.k3s() else { return Vec::new() };
     let entries =
         fs::read_dir(k3s.settings.server_dir().join("db")).into_iter().flatten().flatten();
     let numbered = entries.filter_map(|entry| {
@@ -181,8 +182,9 @@ pub fn set_aside_dirs() -> Vec<PathBuf> {
 
 /// k3s's `server/db`, if it has a snapshot and the board knows of no other saved state, as after the
 /// owner has unpacked k3s's directories on a new card.
-pub fn only_saved_state(service: &Service) -> Option<PathBuf> {
-    let dir = find(service)?.dir;
+pub fn only_saved_state(board: &Board) -> Option<PathBuf> {
+    let service = board.service().ok()?;
+    let dir = find(board)?.dir;
     let has_no_backups = || {
         let default = Path::new(DEFAULT_BACKUP_DIR);
         is_missing(default)
@@ -214,9 +216,10 @@ pub fn remove(settings: &Settings) -> Result<()> {
     K3S_COPIES.iter().chain(&[K3S_NOTE]).try_for_each(|name| folder::remove(dir.join(name)))
 }
 
-fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
+fn refresh(board: &Board, occasion: Occasion) -> Result<()> {
+    let service = board.service()?;
     // The status reports settings that cannot be read.
-    let Ok(k3s) = Installation::read() else { return Ok(()) };
+    let Ok(k3s) = board.k3s() else { return Ok(()) };
     let dir = k3s.settings.server_dir().join("db");
     let Ok(lock) = File::open(k3s.settings.server_dir()) else { return Ok(()) };
     // A command and `bramble-files.service` can get here together.
@@ -232,11 +235,11 @@ fn refresh(service: &Service, occasion: Occasion) -> Result<()> {
     };
     let is_own = previous.is_of(service);
     let is_outdated = !is_own || previous.taken_after != note.taken_after;
-    if occasion == Occasion::Routine && !is_outdated && !is_due(service, &k3s, &path, &previous)? {
+    if occasion == Occasion::Routine && !is_outdated && !is_due(service, k3s, &path, &previous)? {
         return Ok(());
     }
     // A store that has lost the cluster must not replace its snapshot.
-    let facts = K3sFacts::ask(&k3s, service);
+    let facts = K3sFacts::ask(k3s, service);
     if State::of(&facts) != State::Switched || facts.store.kind == StoreKind::Empty {
         return Ok(());
     }

@@ -32,6 +32,7 @@ use bramble_core::backup::Destination;
 
 use super::service::Service;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::model::board::Board;
 use crate::terminal::Result;
 pub use change::back_up;
 
@@ -43,7 +44,7 @@ pub use discard::move_backups_aside;
 pub fn back_up_now(service: &Service) -> Result<()> {
     refresh_or_warn(&service.config.dirs(), None);
     back_up(service)?;
-    k3s_copy::refresh_or_warn(service);
+    k3s_copy::refresh_or_warn(&Board::inspect());
     Ok(())
 }
 

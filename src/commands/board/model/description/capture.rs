@@ -8,6 +8,7 @@ use bramble_core::error::Fault;
 
 use super::service::{BackupTarget, ServiceRecord};
 use crate::board::machine::paths::VOLUMES_JOB;
+use crate::board::model::board::Board;
 use crate::board::model::k3s::files::{
     self, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, NODE_PASSWORD, carried_key_path,
 };
@@ -27,11 +28,15 @@ const MAX_NAMED_FILES: usize = 16;
 /// Returns the description that follows `kept`. The store still needs the files of a Kubernetes
 /// that was uninstalled or lost with the card, so those stay. `target` is the one that the backups
 /// are about to get.
-pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Attachments> {
-    let service = Service::inspect().ok();
-    let k3s = Installation::read().ok();
-    let board = k3s.as_ref().zip(service.as_ref());
-    let facts = board.map(|(k3s, service)| K3sFacts::ask(k3s, service));
+pub fn capture(
+    board: &Board,
+    kept: &[Attachment],
+    target: Option<&BackupTarget>,
+) -> Result<Attachments> {
+    let service = board.service().ok();
+    let k3s = board.k3s().ok();
+    let both = k3s.zip(service);
+    let facts = both.map(|(k3s, service)| K3sFacts::ask(k3s, service));
     let key = carried_key_path();
     let is_kept = |path: &Path| kept.iter().any(|file| file.path() == path);
     let mut files = read(Path::new(KUBEADM_PKI))?;
@@ -41,8 +46,7 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
         .as_ref()
         .map_or(service.is_none() || !is_kept(Path::new(TOKEN)), K3sFacts::carries_token)
     {
-        let server_dir =
-            k3s.as_ref().map_or(DEFAULT_SERVER_DIR.into(), |k3s| k3s.settings.server_dir());
+        let server_dir = k3s.map_or(DEFAULT_SERVER_DIR.into(), |k3s| k3s.settings.server_dir());
         files.extend(read(Path::new(NODE_PASSWORD))?);
         files.extend(read_as(&server_dir.join("token"), Path::new(TOKEN))?);
         // A k3s that has lost the key generates another, which opens nothing.
@@ -56,7 +60,7 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
             files.extend(kept.iter().filter(|file| file.path().starts_with(place)).cloned());
         }
     }
-    let mut settings = match board.zip(facts.as_ref().map(K3sFacts::carries_settings)) {
+    let mut settings = match both.zip(facts.as_ref().map(K3sFacts::carries_settings)) {
         Some(((k3s, service), true)) => read_settings(k3s, service, kept)?,
         _ => kept.to_vec(),
     };
@@ -74,12 +78,12 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
     }
     files.extend(settings);
     let former = ServiceRecord::find(kept);
-    let mut record = match &service {
+    let mut record = match service {
         Some(service) => ServiceRecord::of(service, target)?,
         None => former.clone(),
     };
     if Path::new(PASSWORD).exists() && K3sRecord::find(&files).is_none() {
-        let own = board.and_then(|(k3s, service)| Volumes::of(k3s, service).ok());
+        let own = Volumes::of(board).ok();
         // Until a new card has saved the volumes, their copies have its predecessor's name.
         let has_saved = Path::new(VOLUMES_JOB).exists() && Awaited::read().is_none();
         record.volumes_node = match (own, former.volumes_node) {

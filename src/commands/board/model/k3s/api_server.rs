@@ -13,16 +13,17 @@ use crate::board::model::service::Service;
 
 /// The keys that may open the values of the `service`'s store. A new card has them before it has an
 /// API server.
-pub fn known_keys(service: &Service) -> Keyring {
-    let restored = || read(&file_of_k3s(&Installation::read().ok()?.settings)?);
-    let mut keys = keyring(&[service.local_target().url]).or_else(restored).unwrap_or_default();
+pub fn known_keys(service: &Service, k3s: Option<&Installation>) -> Keyring {
+    let restored = || read(&file_of_k3s(&k3s?.settings)?);
+    let mut keys =
+        keyring(&[service.local_target().url], k3s).or_else(restored).unwrap_or_default();
     keys.add_carried(&carried_files(service));
     keys
 }
 
 /// Returns `None` if no API server here uses the store at the local `endpoints`, or if its file is
 /// unreadable.
-pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
+pub fn keyring(endpoints: &[String], k3s: Option<&Installation>) -> Option<Keyring> {
     let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
     let file = match processes.find_map(|process| Some((arguments(&process, endpoints)?, process)))
     {
@@ -36,8 +37,8 @@ pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
                 |path| process.join("root").join(path),
             )
         }
-        None => match Installation::read().ok()? {
-            Installation { role: Role::Server(_), settings, .. } => file_of_k3s(&settings)?,
+        None => match k3s? {
+            Installation { role: Role::Server(_), settings, .. } => file_of_k3s(settings)?,
             _ => return None,
         },
     };

@@ -37,13 +37,14 @@ pub enum Origin {
 }
 
 /// One value of a setting.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     pub value: String,
     pub origin: Origin,
 }
 
 /// A variable, a flag or a key of a file.
+#[derive(Clone)]
 struct Assignment {
     /// The name of the flag.
     name: String,
@@ -54,6 +55,7 @@ struct Assignment {
 }
 
 /// k3s's settings.
+#[derive(Clone)]
 pub struct Settings {
     /// In the order of their origins.
     assignments: Vec<Assignment>,

@@ -37,6 +37,7 @@ pub struct Texts {
 }
 
 /// The files as they were read.
+#[derive(Clone)]
 pub struct DropIn {
     /// The path of the file among k3s's drop-ins.
     pub path: PathBuf,

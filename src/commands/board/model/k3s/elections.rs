@@ -19,6 +19,7 @@ const CLUSTER_TIMING: &str = "CATTLE_ELECTION_RETRY_PERIOD=5s";
 
 /// The elections whose timings the owner has chosen. They get none of Bramble's, because k3s exits
 /// on an inconsistent mix.
+#[derive(Clone)]
 pub struct OwnersTimings {
     components: Vec<&'static str>,
     has_variables: bool,

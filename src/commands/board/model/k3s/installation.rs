@@ -57,6 +57,7 @@ impl Role {
 }
 
 /// k3s at one moment.
+#[derive(Clone)]
 pub struct Installation {
     pub unit: Option<Unit>,
     pub role: Role,
@@ -67,7 +68,7 @@ pub struct Installation {
 
 impl Installation {
     /// Fails if the settings cannot be interpreted.
-    pub fn read() -> Result<Installation> {
+    pub(in crate::board::model) fn read() -> Result<Installation> {
         let unit = k3s::query();
         let settings = match &unit {
             Some(unit) => Settings::read(unit)?,

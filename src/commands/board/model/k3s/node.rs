@@ -4,6 +4,7 @@ use bramble_core::backup::Attachment;
 use bramble_core::kube_value;
 use bramble_core::pb::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 
+use super::Installation;
 use super::api_server::known_keys;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::model::remote::probe;
@@ -22,13 +23,18 @@ pub enum NodeRole {
 /// `None` if the running service has no Node called `name`. The `files` of another board may have
 /// the key of an encrypted Node. An unreadable one counts as a server's, whose new card has to pass
 /// more checks.
-pub fn role(service: &Service, name: &str, files: &[Attachment]) -> Option<NodeRole> {
+pub fn role(
+    service: &Service,
+    k3s: Option<&Installation>,
+    name: &str,
+    files: &[Attachment],
+) -> Option<NodeRole> {
     let path = format!("/registry/minions/{name}");
     let request = RangeRequest { key: path.clone().into(), ..RangeRequest::default() };
     let mut client = probe::connect(&service.local_target().url, &service.tls).ok()?;
     let node = client.call_blocking(&request, REQUEST_TIMEOUT).ok()?.kvs.pop()?;
     let decrypt = || {
-        let mut keys = known_keys(service);
+        let mut keys = known_keys(service, k3s);
         keys.add_carried(files);
         keys.decrypt(&path, &node.value)
     };

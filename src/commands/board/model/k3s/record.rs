@@ -103,11 +103,8 @@ impl K3sRecord {
     }
 
     /// Describes this board's server, if it has a unit and its settings can be read.
-    pub fn installed(service: &Service) -> Option<K3sRecord> {
-        Installation::read()
-            .ok()
-            .filter(|k3s| k3s.unit.is_some())
-            .map(|k3s| K3sRecord::of(&k3s, service))
+    pub fn installed(k3s: Option<&Installation>, service: &Service) -> Option<K3sRecord> {
+        k3s.filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(k3s, service))
     }
 
     /// The record among `files`, if there is one of this format.

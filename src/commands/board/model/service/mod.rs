@@ -36,6 +36,7 @@ pub use restart::Restart;
 pub use unit::{Unit, UnitState, enable_timer, reload_units, start_job, turn_off};
 
 /// `bramble.service`. Only a command that holds the board's lock may change it.
+#[derive(Clone)]
 pub struct Service {
     /// The state in which the command has found the service.
     pub found: Unit,
@@ -52,9 +53,9 @@ pub struct Service {
 }
 
 impl Service {
-    /// Reads the state and the settings.
-    pub fn inspect() -> Result<Service> {
-        let mut service = Service::read(|_| true)?;
+    /// Reads the settings of the unit that was `found`.
+    pub(super) fn of(found: Unit) -> Result<Service> {
+        let mut service = Service::read(found, |_| true)?;
         let dir = Path::new(INSTALLED);
         // An interrupted `cluster install` may have copied the folder without configuring the
         // service.
@@ -70,20 +71,18 @@ impl Service {
 
     /// Reads the settings again, after the command has changed them.
     pub fn reread(&mut self) -> Result<()> {
-        let mut changed = Service::inspect()?;
+        let mut changed = Service::of(Unit::query()?)?;
         std::mem::swap(&mut changed.found, &mut self.found);
         *self = changed;
         Ok(())
     }
 
-    /// Like [`Service::inspect`], for a command that replaces the settings, which may therefore be
-    /// invalid. Of `config`, only the directories are the service's.
-    pub fn inspect_directories() -> Result<Service> {
-        Service::read(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))
+    /// Like [`Service::of`], but it parses only the variables for the directories.
+    pub(super) fn directories_of(found: Unit) -> Result<Service> {
+        Service::read(found, |name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))
     }
 
-    fn read(is_parsed: fn(&str) -> bool) -> Result<Service> {
-        let found = Unit::query()?;
+    fn read(found: Unit, is_parsed: fn(&str) -> bool) -> Result<Service> {
         if found.has_flags() {
             return Err(failure("bramble.service has flags in ExecStart")
                 .hint("make them ETCD_* variables in /etc/default/bramble"));

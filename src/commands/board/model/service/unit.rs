@@ -17,6 +17,7 @@ const PROPERTIES: &str = "LoadState,SubState,ExecStart,Environment,EnvironmentFi
     Job,MainPID,UnitFileState,ExecMainStartTimestampMonotonic,Wants";
 
 /// The service at one moment.
+#[derive(Clone)]
 pub struct Unit {
     pub state: UnitState,
     /// `NAME=VALUE` lines.

@@ -12,11 +12,11 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::{Volume, Volumes};
+use crate::board::model::board::Board;
 use crate::board::model::k3s::api_server::known_keys;
 use crate::board::model::k3s::facts::prefix_request;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::model::remote::probe;
-use crate::board::model::service::Service;
 use crate::client::Failure;
 
 const PREFIX: &str = "/registry/persistentvolumes/";
@@ -98,11 +98,12 @@ message!(Requirement {
 
 /// The claims in the running service's store. It needs no quorum. A caller that relies on knowing
 /// all of them must also call [`check_are_readable`].
-pub fn read(service: &Service) -> Result<Vec<Claim>, String> {
+pub fn read(board: &Board) -> Result<Vec<Claim>, String> {
+    let service = board.service().map_err(|error| error.to_string())?;
     let mut client = probe::connect(&service.local_target().url, &service.tls)?;
     let mut request =
         RangeRequest { limit: PAGE_SIZE, ..prefix_request(PREFIX, RangeRequest::default()) };
-    let keys = LazyCell::new(|| known_keys(service));
+    let keys = LazyCell::new(|| known_keys(service, board.k3s().ok()));
     let mut claims = Vec::new();
     loop {
         let page = match client.call_blocking(&request, REQUEST_TIMEOUT) {

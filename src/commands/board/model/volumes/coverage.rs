@@ -15,7 +15,7 @@ use super::saved::{self, Saved};
 use super::tree::MARKERS;
 use super::{Volume, Volumes, host_paths, selection, timer};
 use crate::board::machine::mounts::Mounts;
-use crate::board::model::service::Service;
+use crate::board::model::board::Board;
 
 /// The inputs of the comparison.
 #[derive(Default)]
@@ -39,12 +39,13 @@ struct CoverageFacts {
 }
 
 /// `None` if the cluster has no volume. Fails if the running store's claims cannot be read.
-pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeReport>, String> {
+pub fn report(volumes: &Volumes, board: &Board) -> Result<Option<VolumeReport>, String> {
+    let service = board.service().map_err(|error| error.to_string())?;
     let mounts = Mounts::current().map_err(|error| error.to_string())?;
     let point = |path: &Path| mounts.holding(path).map(|mount| &mount.point);
     let is_on_card =
         |path: &Path| point(path).is_none() || point(path) == point(&service.config.data_dir);
-    let claims = if service.found.is_running() { Some(claims::read(service)?) } else { None };
+    let claims = if service.found.is_running() { Some(claims::read(board)?) } else { None };
     claims::check_are_readable(claims.as_deref().unwrap_or_default())?;
     let mut listed = BTreeSet::new();
     let mut loose_file = None;

@@ -47,10 +47,10 @@ use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
 use super::k3s::installation::host_name;
-use super::k3s::{Installation, K3sRecord, Role, Settings, carried_files, storage};
-use super::service::Service;
+use super::k3s::{K3sRecord, Role, Settings, carried_files, storage};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
+use crate::board::model::board::Board;
 use crate::terminal::{Result, failure};
 use awaited::Awaited;
 use claims::Claim;
@@ -137,7 +137,9 @@ pub struct Volumes {
 
 impl Volumes {
     /// Until k3s is installed, its flags are those of the record that has come with the store.
-    pub fn of(k3s: &Installation, service: &Service) -> Result<Volumes> {
+    pub fn of(board: &Board) -> Result<Volumes> {
+        let service = board.service()?;
+        let k3s = board.k3s()?;
         let record = K3sRecord::find(&carried_files(service));
         let mut hosts = vec![host_name()];
         hosts.extend(record.as_ref().and_then(|record| record.host_name.clone()));

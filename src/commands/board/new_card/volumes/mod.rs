@@ -13,7 +13,8 @@ use bramble_core::backup::At;
 use bramble_core::escape::shell_argument;
 use bramble_core::plural::counted;
 
-use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files};
+use crate::board::model::board::Board;
+use crate::board::model::k3s::{K3sRecord, Role, carried_files};
 use crate::board::model::prerequisites;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
@@ -54,15 +55,16 @@ pub struct VolumeRestore {
 impl VolumeRestore {
     /// Reads the repository and the volumes, and changes nothing. Fails at the wrong moment, and on
     /// the wrong board.
-    pub fn plan(service: &Service, mut query: VolumeQuery) -> Result<VolumeRestore> {
+    pub fn plan(board: &Board, mut query: VolumeQuery) -> Result<VolumeRestore> {
+        let service = board.service()?;
         let part = plan::part(query.path.as_deref().unwrap_or_default())?;
-        let k3s = Installation::read()?;
-        let own = Volumes::of(&k3s, service)?;
+        let k3s = board.k3s()?;
+        let own = Volumes::of(board)?;
         own.check_is_mounted("")?;
         let restic = Restic::for_restore(service)?;
         // After `k3s leave`, the store stays off.
         let is_running = service.found.is_running();
-        let mut claims = if is_running { read_claims(service)? } else { Vec::new() };
+        let mut claims = if is_running { read_claims(board)? } else { Vec::new() };
         let mut volumes =
             query.member.iter().fold(own.clone(), |own, node| own.of_other_node(node));
         let mut claimed = volumes.claimed(&claims);
@@ -268,7 +270,7 @@ impl VolumeRestore {
     }
 
     /// Fills the volumes. Each that is left without some of its files makes the command fail.
-    pub fn run(self, agreement: Agreement<'_>) -> Result<()> {
+    pub fn run(self, board: &Board, agreement: Agreement<'_>) -> Result<()> {
         let query = &self.facts.query;
         if let Some(overtaken) = &self.overtaken {
             overtaken.record(&self.facts.place)?;
@@ -319,7 +321,7 @@ impl VolumeRestore {
                 let VolumeFacts { copies, place, .. } = &self.facts;
                 Saved::note_sequence(place, last_sequence(copies, place))?;
             } else if !awaited.is_limited {
-                self.record_saved()?;
+                self.record_saved(board.reinspect().service()?)?;
             }
             if is_done {
                 Awaited::end()?;
@@ -378,7 +380,7 @@ impl VolumeRestore {
     }
 
     /// Tells the status of a new card what the repository has.
-    fn record_saved(&self) -> Result<()> {
+    fn record_saved(&self, service: &Service) -> Result<()> {
         let Some(restic) = &self.restic else { return Ok(()) };
         let known = VolumeSet::from_iter(
             self.steps
@@ -387,7 +389,7 @@ impl VolumeRestore {
                 .map(|step| (step.volume.name.clone(), step.volume.clone())),
         );
         // The backup that this card was restored from has brought the repository's settings.
-        let carried = carried_digest(&Service::inspect()?);
+        let carried = carried_digest(service);
         Saved::record(
             &self.facts.copies,
             &known,
@@ -449,37 +451,32 @@ impl VolumeRestore {
     }
 }
 
-fn read_claims(service: &Service) -> Result<Vec<Claim>> {
-    claims::read(service).map_err(|why| {
+fn read_claims(board: &Board) -> Result<Vec<Claim>> {
+    claims::read(board).map_err(|why| {
         failure(format!("cannot read the store's volumes: {why}")).hint("see `sudo bramble status`")
     })
 }
 
 /// Fills the volumes after the store's restore.
-pub fn fill(is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
+pub fn fill(board: &Board, is_new_card: bool, agreement: Agreement<'_>) -> Result<()> {
     if !Path::new(PASSWORD).exists() {
         return Ok(());
     }
-    let service = Service::inspect()?;
     let restore = if is_new_card {
-        Some(VolumeRestore::plan(&service, VolumeQuery::default())?)
+        Some(VolumeRestore::plan(board, VolumeQuery::default())?)
     } else {
-        plan_refill(&service).inspect_err(|_| await_empty(&service))?
+        plan_refill(board).inspect_err(|_| await_empty(board))?
     };
     if let Some(restore) = restore {
         restore.describe().print();
-        restore.run(agreement)?;
+        restore.run(board, agreement)?;
     }
     Ok(())
 }
 
 /// Records that the claimed volumes without files await them, as far as the store can tell.
-fn await_empty(service: &Service) {
-    let volumes = Installation::read().and_then(|k3s| Volumes::of(&k3s, service));
-    let Ok((volumes, claims)) = volumes.and_then(|volumes| Ok((volumes, read_claims(service)?)))
-    else {
-        return;
-    };
+fn await_empty(board: &Board) {
+    let (Ok(volumes), Ok(claims)) = (Volumes::of(board), read_claims(board)) else { return };
     for name in volumes.claimed(&claims).into_keys().filter(|name| !volumes.has_files(name)) {
         // The caller's error is the one to report.
         _ = Awaited::begin_volume(&name, None);
@@ -487,26 +484,26 @@ fn await_empty(service: &Service) {
 }
 
 /// Fills the volumes that need it, although the store does not.
-pub fn fill_alone(service: &Service, operation: &Operation) -> Result<()> {
-    if !put_back_password(service, operation)? || !Path::new(PASSWORD).exists() {
+pub fn fill_alone(board: &Board, operation: &Operation) -> Result<()> {
+    if !put_back_password(board, operation)? || !Path::new(PASSWORD).exists() {
         return Ok(());
     }
-    let restore = if Installation::read().is_ok_and(|k3s| k3s.role == Role::Agent) {
-        Some(VolumeRestore::plan(service, VolumeQuery::default())?)
-    } else if service.found.is_running() {
-        plan_refill(service)?
+    let restore = if board.k3s().is_ok_and(|k3s| k3s.role == Role::Agent) {
+        Some(VolumeRestore::plan(board, VolumeQuery::default())?)
+    } else if board.service()?.found.is_running() {
+        plan_refill(board)?
     } else {
         None
     };
     let Some(restore) = restore.filter(VolumeRestore::has_work) else { return Ok(()) };
     let plan = Plan { question: Question::IfAttended, ..restore.describe() };
-    operation.agree(&plan)?.map_or(Ok(()), |agreement| restore.run(agreement))
+    operation.agree(&plan)?.map_or(Ok(()), |agreement| restore.run(board, agreement))
 }
 
 /// Takes the repository's files from the board's copy of the carried files, if k3s's uninstaller has
 /// deleted them. Returns `false` if a dry run has only planned that.
-pub fn put_back_password(service: &Service, operation: &Operation) -> Result<bool> {
-    let carried = carried_files(service);
+pub fn put_back_password(board: &Board, operation: &Operation) -> Result<bool> {
+    let carried = carried_files(board.service()?);
     if Path::new(PASSWORD).exists() || carried.find(Path::new(PASSWORD)).is_none() {
         return Ok(true);
     }
@@ -515,7 +512,7 @@ pub fn put_back_password(service: &Service, operation: &Operation) -> Result<boo
         return Ok(false);
     }
     // The uninstaller has deleted the volumes too, so an application may have started afresh.
-    let volumes = Volumes::of(&Installation::read()?, service)?;
+    let volumes = Volumes::of(board)?;
     Awaited::begin(&volumes, None, true, false)?;
     // The password comes last, because a rerun that finds it leaves the settings alone.
     for path in [SETTINGS, PASSWORD].map(Path::new) {
@@ -530,30 +527,30 @@ pub fn put_back_password(service: &Service, operation: &Operation) -> Result<boo
 
 /// The restore of the claimed volumes on a card that is not new. If all have files, only a local
 /// repository is opened, to see whether they are outdated.
-fn plan_refill(service: &Service) -> Result<Option<VolumeRestore>> {
+fn plan_refill(board: &Board) -> Result<Option<VolumeRestore>> {
     let query = VolumeQuery { is_refill: true, ..VolumeQuery::default() };
-    let volumes = Volumes::of(&Installation::read()?, service)?;
-    let claims = read_claims(service)?;
+    let volumes = Volumes::of(board)?;
+    let claims = read_claims(board)?;
     let have_files = volumes.claimed(&claims).keys().all(|name| volumes.has_files(name));
     if !have_files || claims::check_are_readable(&claims).is_err() {
-        return VolumeRestore::plan(service, query).map(Some);
+        return VolumeRestore::plan(board, query).map(Some);
     }
     let is_local =
-        Repository::of(service).is_ok_and(|own| own.dir().is_some() && !own.is_missing());
+        Repository::of(board.service()?).is_ok_and(|own| own.dir().is_some() && !own.is_missing());
     // The next run of the job makes the same comparison, and reports any error.
-    let restore = if is_local { VolumeRestore::plan(service, query).ok() } else { None };
+    let restore = if is_local { VolumeRestore::plan(board, query).ok() } else { None };
     Ok(restore.filter(|restore| !restore.steps.is_empty()))
 }
 
 /// Names the claims that a restore has brought back, but whose directories only other boards can see.
 /// `earlier` are the names of the PersistentVolumes before it, if those are known.
-pub fn name_those_elsewhere(earlier: Option<&BTreeSet<String>>, agreement: Agreement<'_>) {
-    let inspect = || -> Result<_> {
-        let service = Service::inspect()?;
-        Ok((Volumes::of(&Installation::read()?, &service)?, read_claims(&service)?))
-    };
+pub fn name_those_elsewhere(
+    board: &Board,
+    earlier: Option<&BTreeSet<String>>,
+    agreement: Agreement<'_>,
+) {
     // The refill has reported the cause.
-    let Ok((volumes, mut claims)) = inspect() else { return };
+    let (Ok(volumes), Ok(mut claims)) = (Volumes::of(board), read_claims(board)) else { return };
     claims.retain(|claim| claim.is_provisioned && !claim.may_be_on(&volumes));
     let Some(earlier) = earlier else {
         let nodes = BTreeSet::from_iter(claims.iter().flat_map(|claim| &claim.nodes).cloned());
@@ -577,10 +574,9 @@ pub fn name_those_elsewhere(earlier: Option<&BTreeSet<String>>, agreement: Agree
 }
 
 /// Makes a new card's command fail if claimed volumes are missing that have no backup.
-pub fn name_lost(agreement: Agreement<'_>) {
+pub fn name_lost(board: &Board, agreement: Agreement<'_>) {
     // The card's other steps name a store that does not serve yet, and a disk that is missing.
-    let restore = Service::inspect()
-        .and_then(|service| VolumeRestore::plan(&service, VolumeQuery::default()));
+    let restore = VolumeRestore::plan(board, VolumeQuery::default());
     if let Some(error) =
         restore.ok().filter(|restore| restore.risks.is_empty()).and_then(|restore| restore.lost())
     {
