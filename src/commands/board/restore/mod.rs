@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! arguments.rs  the arguments, and the command lines that repeat them
+//! facts.rs      the inspection, and what remains of an interrupted run
 //! source.rs     what the argument names, and opening its backups
 //! present.rs    the state of a store, running or stopped
 //! choice.rs     whether the present store or the chosen backup is newer
@@ -22,6 +23,7 @@ mod arguments;
 mod candidate;
 mod choice;
 mod encryption;
+mod facts;
 mod histories;
 mod journal;
 mod newer_copy;
@@ -34,13 +36,12 @@ mod text;
 
 use std::fs;
 
-use bramble_core::backup::{
-    At, BackupFile, Destination, Identities, Ledger, Source, Staging, Timeline, scratch_dir,
-};
+use bramble_core::backup::{BackupFile, Destination, Identities, Source, Staging, scratch_dir};
 use bramble_core::escape::shell_word;
 
-use super::machine::store::{Store, Summary};
-use super::model::backups::{back_up, k3s_copy};
+use super::machine::store::Store;
+use super::model::backups::k3s_copy;
+use super::model::board::Board;
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
 use super::model::service::Service;
@@ -50,14 +51,12 @@ use super::model::volumes::repository::Repository;
 use super::model::volumes::restic;
 use super::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase, VolumeRestore};
-use super::operation::{self, Invocation, Kind, Operation, pending};
+use super::operation::{self, Invocation, Kind, Operation};
 use super::{follow, new_card, report};
-use crate::board::model::board::Board;
 use crate::terminal::progress::with_progress;
-use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
+use crate::terminal::{CommandError, Plan, Question, Result};
 use candidate::Candidate;
-use journal::LastRestore;
-use present::Present;
+use facts::{Course, Listing, RestoreFacts};
 use revision::Traces;
 use source::{Checked, Reader};
 
@@ -120,79 +119,15 @@ fn restore(
     operation: &Operation,
 ) -> Result<()> {
     let service = board.service()?;
-    service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
-    let mut source = source::resolve(request.source(), service)?;
-    source.check(&request.to_selection()).map_err(misuse)?;
-    let journal = LastRestore::read();
-    let is_rewind = request.at.is_some() && request.source.is_empty() && !operation.is_resumed;
-    // The default directory's log may be two minutes behind the moment.
-    if is_rewind
-        && !operation.consent.dry_run
-        && service.has_default_backups()
-        && service.is_running()
-        && let Err(error) = back_up(service)
-    {
-        println_escaped!("Warning: the backups may lack the last two minutes: {error}");
-    }
-    // If the store were read first, a running member's own log could seem newer than it.
-    let mut timeline = source
-        .destination()
-        .map(|destination| Timeline::list(destination, None, &reader.identities))
-        .transpose();
-    let (mut present, ledger) = match Present::inspect(&service.config, reader) {
-        // The operator has chosen the state, and the present store is only moved aside.
-        Err(error)
-            if matches!(source, Source::File(..))
-                || request.history.is_some()
-                || request.at.is_some() =>
-        {
-            println_escaped!("Warning: {error}.");
-            (
-                Present::Found(Store::Unreadable("it could not be inspected".into())),
-                Ledger::default(),
-            )
-        }
-        inspected => inspected?,
-    };
-    if request.selection().is_empty() {
-        present = present.or_rolled_forward(&source, &service.config, reader)?;
-        let is_empty = matches!(
-            present,
-            Present::Found(
-                Store::Missing | Store::Unfinished | Store::Intact(Summary { keys: 0, .. })
-            )
-        );
-        if is_empty
-            && request.source.is_empty()
-            && let Some(dir) = k3s_copy::only_saved_state(board)
-        {
-            source = Source::at(&dir)?;
-            timeline = Ok(None);
-        }
-    }
-    let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
-    let is_unfinished = journal.is_unfinished() || operation.is_resumed;
-    let is_repeated = is_same || journal.resembles(&source, request);
-    match &present {
-        Present::Found(Store::Intact(store))
-            if is_repeated && journal.has_restored(store.revision) =>
-        {
-            // An age names a later moment now, and the owner may mean either.
-            if !is_same && matches!(request.moment(), Some(At::Time(_))) {
-                let remedy = format!("First continue it with: {}", pending::restore_line(false));
-                return Err(failure("an earlier restore with the same --at has not finished")
-                    .remedy(remedy));
-            }
-            return start_restored(request, &source, board, reader, operation);
-        }
-        Present::Found(Store::Intact(_))
-            if is_unfinished
-                && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) =>
-        {
-            return keep_present(board, operation);
-        }
-        _ => {}
+
+    // The facts.
+    let (facts, listing) = RestoreFacts::gather(request, board, reader, operation)?;
+    let RestoreFacts { source, present, ledger, journal, .. } = &facts;
+    match facts.course(request)? {
+        Course::StartRestored => return start_restored(request, source, board, reader, operation),
+        Course::KeepPresent => return keep_present(board, operation),
+        Course::Replace => {}
     }
     match service.check_others_are_down() {
         Err(refusal) if operation.consent.dry_run => {
@@ -200,12 +135,67 @@ fn restore(
         }
         checked => checked?,
     }
-    let is_search = matches!(source, Source::Scheduled(_)) && request.selection().is_empty();
-    let chains = timeline.iter().flatten().flat_map(|timeline| &timeline.chains);
+    let Some(candidate) = choose(request, &facts, listing, board, reader)? else {
+        report::print_problem();
+        if facts.ends_interrupted_run() {
+            return keep_present(board, operation);
+        }
+        return new_card::volumes::fill_alone(board, operation);
+    };
+    Staging::check_replaceable(&service.config.data_dir)?;
+    let traces = Traces::gather(service, &candidate, journal);
+
+    // The plan.
+    let earlier = source.destination().map(|destination| Earlier {
+        destination,
+        identities: &reader.identities,
+        ledger,
+    });
+    let (card, unreadable) = plan_card(&candidate, request, board, earlier)?;
+    let mut plan = candidate.describe(present);
+    traces.describe(&mut plan, &candidate, present);
+    card.describe(&mut plan);
+    plan.risks.extend(unreadable.as_ref().map(ToString::to_string));
+    let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
+    if service.boards.is_none() && ServiceRecord::find(carried).roster().len() > 1 {
+        plan.say("This is a cluster's backup. If its other boards still run, use `bramble cluster replace` instead, which loses nothing.");
+    }
+
+    // The question. Its answer may take long.
+    let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
+    service.check_others_are_down().map_err(CommandError::unchanged)?;
+
+    // The steps: stop the service and write the store, and then start it with any settings that the
+    // state has brought along. The card's steps run in between.
+    let run = |phase| card.run(phase, board, agreement);
+    replace::replace(service, source, request, candidate, &run, &traces, reader)?;
+    if let Some(error) = unreadable {
+        agreement.leave_undone(error);
+    }
+    record_rehearsal(request, source)?;
+    let mut service = service.clone();
+    service.reread()?;
+    let board = &board.with_service(&service);
+    replace::start(&service, request, &|phase| card.run(phase, board, agreement))
+}
+
+/// Reads the state to restore in full. Returns `None` if that is the present store. Unless the owner
+/// has chosen a state, the snapshot in k3s's `server/db` competes with the backups.
+fn choose(
+    request: &RestoreArgs,
+    facts: &RestoreFacts,
+    listing: Listing,
+    board: &Board,
+    reader: &Reader,
+) -> Result<Option<Candidate>> {
+    let RestoreFacts { source, present, ledger, .. } = facts;
+    let chains = listing.iter().flatten().flat_map(|timeline| &timeline.chains);
     let listed = Vec::from_iter(chains.map(|chain| chain.full.clone()));
-    let made = Candidate::make(&source, timeline, &present, &ledger, request, board, reader);
-    if is_search
-        && made.is_err()
+    let made = Candidate::make(source, listing, present, ledger, request, board, reader);
+    if !matches!(source, Source::Scheduled(_)) || !request.selection().is_empty() {
+        return made;
+    }
+    if made.is_err()
         && !present.is_intact()
         && let Some(copy) = k3s_copy::find(board)
     {
@@ -214,47 +204,9 @@ fn restore(
             shell_word(&copy.dir)
         );
     }
-    let Some(mut candidate) = made? else {
-        report::print_problem();
-        let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
-        if ends_interrupted_run {
-            return keep_present(board, operation);
-        }
-        return new_card::volumes::fill_alone(board, operation);
-    };
-    if is_search {
-        candidate = newer_copy::prefer(candidate, &listed, &present, request, board, reader)?;
-    }
-    Staging::check_replaceable(&service.config.data_dir)?;
-    let traces = Traces::gather(service, &candidate, &journal);
-    let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
-    let earlier = source.destination().map(|destination| Earlier {
-        destination,
-        identities: &reader.identities,
-        ledger: &ledger,
-    });
-    let (card, unreadable) = plan_card(&candidate, request, board, earlier)?;
-    let mut plan = candidate.describe(&present);
-    traces.describe(&mut plan, &candidate, &present);
-    card.describe(&mut plan);
-    plan.risks.extend(unreadable.as_ref().map(ToString::to_string));
-    if service.boards.is_none() && ServiceRecord::find(carried).roster().len() > 1 {
-        plan.say("This is a cluster's backup. If its other boards still run, use `bramble cluster replace` instead, which loses nothing.");
-    }
-    let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
-    // The answer may have taken long.
-    service.check_others_are_down().map_err(CommandError::unchanged)?;
-    let run = |phase| card.run(phase, board, agreement);
-    replace::replace(service, &source, request, candidate, &run, &traces, reader)?;
-    if let Some(error) = unreadable {
-        agreement.leave_undone(error);
-    }
-    record_rehearsal(request, &source)?;
-    // The state may have brought settings along.
-    let mut service = service.clone();
-    service.reread()?;
-    let board = &board.with_service(&service);
-    replace::start(&service, request, &|phase| card.run(phase, board, agreement))
+    let prefer =
+        |candidate| newer_copy::prefer(candidate, &listed, present, request, board, reader);
+    made?.map(prefer).transpose()
 }
 
 /// Ends an interrupted restore that has already written the store.
