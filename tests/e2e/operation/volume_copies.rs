@@ -185,6 +185,8 @@ fn system_slow_another_board_restores_a_named_copy_and_overwrites_nothing() {
     let line = output.stderr.split_once("and run: ").expect(&output.stderr).1;
     site.ok(&format!("rm /run/bin/restic; {line}"));
     assert_eq!(site.ok(&format!("cat {PHOTO}")), "first\n");
+    site.run(&format!("{other} {RESTORE} shop/data --member {node}"))
+        .failure(1, "already has other files");
 }
 
 #[test]

@@ -341,7 +341,14 @@ impl VolumeRestore {
 
     fn restore_beside(&self, filler: &Filler<'_>, refill: &Refill) -> Result<Vec<CommandError>> {
         let place = filler.place_beside(refill);
-        let shortfalls = filler.restore(refill, &self.part, &place)?;
+        let mut shortfalls = filler.restore(refill, &self.part, &place)?;
+        // The owner moves the volume here, and its claim would get the files of an earlier stay.
+        if self.facts.query.member.is_some() && self.facts.query.path.is_none() {
+            let cause = format!("{} already has other files on this board", refill.volume);
+            shortfalls.push(
+                failure(cause).remedy("To use the restored ones, exchange the two directories"),
+            );
+        }
         println_escaped!(
             "The saved files are in {}, which no backup saves. Delete it once you have what you need.",
             place.display()
