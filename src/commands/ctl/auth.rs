@@ -7,12 +7,12 @@ use bramble_core::pb::etcdserverpb::{
     AuthUserGrantRoleRequest,
 };
 
-use super::Exit;
 use crate::frontend::ROOT_NAME;
 use crate::frontend::command::{Run, group};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::{Session, call_and_show};
 use crate::frontend::values::require_no_args;
+use crate::terminal::CommandError;
 
 group! {
     /// Turn authentication on or off
@@ -34,7 +34,7 @@ struct EnableArgs {
 
 impl Run for EnableArgs {
     /// If the root user lacks the root role, it creates and grants that role first.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "auth enable command does not accept any arguments")?;
         let mut session = Session::open(line)?;
         match session.try_call(&AuthEnableRequest {}) {
@@ -63,7 +63,7 @@ struct DisableArgs {
 }
 
 impl Run for DisableArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "auth disable command does not accept any arguments")?;
         let mut session = Session::open(line)?;
         session.call(&AuthDisableRequest {})?;
@@ -81,7 +81,7 @@ struct StatusArgs {
 }
 
 impl Run for StatusArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "auth status command does not accept any arguments")?;
         call_and_show(line, &AuthStatusRequest {})
     }

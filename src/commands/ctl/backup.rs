@@ -2,15 +2,14 @@
 
 use bramble_core::config::lossless;
 
-use super::Exit;
 use crate::board::backup::{self, BackupArgs};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::invocation;
-use crate::terminal::Consent;
+use crate::terminal::{CommandError, Consent, misuse};
 
 impl Run for BackupArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let invocation =
             invocation("backup", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
         let is_alone = !self.has_new_settings() && !self.off && !self.dry_run;
@@ -21,9 +20,9 @@ impl Run for BackupArgs {
             (false, false, Some(dir)) if is_alone => {
                 Ok(backup::save_stopped(&lossless::path(dir))?)
             }
-            _ => Err(Exit::bad_args(
-                "--refresh-files, --volumes and --save-stopped take no other arguments",
-            )),
+            _ => {
+                Err(misuse("--refresh-files, --volumes and --save-stopped take no other arguments"))
+            }
         }
     }
 }

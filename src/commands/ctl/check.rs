@@ -18,7 +18,6 @@ use futures_lite::{StreamExt, future};
 use futures_util::stream::FuturesUnordered;
 use smol::Timer;
 
-use super::Exit;
 use super::lock::signals;
 use crate::client::{Client, Failure, block_on};
 use crate::frontend::command::{Run, group};
@@ -26,6 +25,7 @@ use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::Session;
 use crate::frontend::values::duration;
+use crate::terminal::{CommandError, failure, misuse};
 
 /// The length of a key after the prefix, in bytes.
 const KEY_BYTES: usize = 256;
@@ -48,13 +48,13 @@ struct Load {
 }
 
 impl Load {
-    fn parse(name: &str) -> Result<Load, Exit> {
+    fn parse(name: &str) -> Result<Load, CommandError> {
         let (writes_per_second, connections) = match name {
             "s" | "small" => (150, 50),
             "m" | "medium" => (1000, 200),
             "l" | "large" => (8000, 500),
             "xl" | "xLarge" => (15_000, 1000),
-            _ => return Err(Exit::bad_feature(format!("unknown load option {name}"))),
+            _ => return Err(CommandError::bad_feature(format!("unknown load option {name}"))),
         };
         Ok(Load { writes_per_second, connections })
     }
@@ -93,11 +93,11 @@ struct PerfArgs {
 }
 
 impl Run for PerfArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let load = Load::parse(&self.load)?;
         let prefix = lossless::bytes(&self.prefix);
         if self.duration.is_zero() {
-            return Err(Exit::bad_args("--duration must be positive"));
+            return Err(misuse("--duration must be positive"));
         }
         let mut session = Session::open(line)?;
         let (key, range_end) = prefix_range::<Bytes>(&prefix);
@@ -110,7 +110,7 @@ impl Run for PerfArgs {
         if !session.call(&first)?.kvs.is_empty() {
             let remedy =
                 format!("Delete with '{} del --prefix {}' first", line.program, self.prefix);
-            return Err(Exit::invalid_input(format!(
+            return Err(CommandError::invalid_input(format!(
                 "prefix {} has keys. {remedy}",
                 quote_bytes(&prefix)
             )));
@@ -123,7 +123,7 @@ impl Run for PerfArgs {
         session.out.lines(&report);
         session.out.flush()?;
         cleaned?;
-        if has_passed { Ok(()) } else { Err(Exit::error("")) }
+        if has_passed { Ok(()) } else { Err(failure("")) }
     }
 }
 
@@ -134,7 +134,7 @@ fn measure(
     load: Load,
     prefix: &[u8],
     duration: Duration,
-) -> Result<(Samples, Duration), Exit> {
+) -> Result<(Samples, Duration), CommandError> {
     // The largest load needs more descriptors than the usual soft limit allows.
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     _ = rustix::process::setrlimit(
@@ -302,13 +302,13 @@ fn clean_up(
     args: &PerfArgs,
     session: &mut Session,
     delete: &DeleteRangeRequest,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     session.timeout = session.timeout.max(CLEANUP_TIMEOUT);
     let deleted = session.call(delete).map_err(|exit| {
-        Exit::error(format!(
+        failure(format!(
             "cannot delete the keys under {}: {}",
             quote_bytes(&lossless::bytes(&args.prefix)),
-            exit.text
+            exit.to_string()
         ))
     })?;
     if args.auto_compact {

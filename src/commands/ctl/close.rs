@@ -2,12 +2,11 @@
 
 use argh::{ArgsInfo, FromArgs};
 
-use super::Exit;
 use crate::board::{close, operation};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::invocation;
-use crate::terminal::Consent;
+use crate::terminal::{CommandError, Consent};
 
 /// Make this board's stopped service require a client certificate that only root can read.
 #[derive(ArgsInfo, FromArgs)]
@@ -18,7 +17,7 @@ use crate::terminal::Consent;
 pub struct Close {}
 
 impl Run for Close {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let invocation = invocation("close", line, Consent { dry_run: false, yes: false })?;
         operation::check_target(&invocation.endpoints)?;
         Ok(close::run()?)

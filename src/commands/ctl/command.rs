@@ -3,10 +3,10 @@
 use argh::{CommandInfoWithArgs, SubCommand, SubCommandInfo};
 use bramble_core::go::quote;
 
-use super::Exit;
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::syntax::from_words;
+use crate::terminal::CommandError;
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
@@ -27,7 +27,7 @@ const LOW_PRIORITY: [&str; 10] = [
 pub type Describe = fn() -> CommandInfoWithArgs;
 
 /// A command that has its arguments, and is ready to run.
-pub type Parsed = Box<dyn FnOnce(&CommandLine) -> Result<(), Exit>>;
+pub type Parsed = Box<dyn FnOnce(&CommandLine) -> Result<(), CommandError>>;
 
 /// The commands that the binary has under one name.
 pub struct Program {

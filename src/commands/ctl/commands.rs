@@ -12,8 +12,8 @@ use super::migrate::Migrate;
 use super::status::Status;
 use super::verify::Verify;
 use super::{
-    Exit, auth, check, endpoint, kv, lease, lock, maintenance, member, mirror, offline, role,
-    snapshot, txn, user, watch,
+    auth, check, endpoint, kv, lease, lock, maintenance, member, mirror, offline, role, snapshot,
+    txn, user, watch,
 };
 use crate::board::backup::BackupArgs;
 use crate::board::disk::DiskArgs;
@@ -23,6 +23,7 @@ use crate::frontend::flags::{CommandLine, GlobalFlags};
 use crate::frontend::help::{flag_row, table};
 use crate::frontend::syntax::listed_flags;
 use crate::registry::{Registry, Undo};
+use crate::terminal::CommandError;
 
 const VERIFY: Command = Command::own::<Verify>(
     "verify",
@@ -111,7 +112,7 @@ pub static ROOT: Program = Program {
 };
 
 impl Run for CompletionArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         completion(&self, &ROOT.describe(line.program))
     }
 }
@@ -126,7 +127,7 @@ struct VersionArgs {
 
 impl Run for VersionArgs {
     /// Prints etcdctl's two lines, then Bramble's own version.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let tool = if line.program == "etcdutl" { "etcdutl" } else { "etcdctl" };
         let minor = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor);
         println_lossy!(
@@ -146,7 +147,7 @@ struct OptionsArgs {
 }
 
 impl Run for OptionsArgs {
-    fn run(self, _: &CommandLine) -> Result<(), Exit> {
+    fn run(self, _: &CommandLine) -> Result<(), CommandError> {
         println_lossy!("Every command accepts these flags, before or after its name.");
         println_lossy!(
             "Each can be set in the environment instead: ETCDCTL_WRITE_OUT for --write-out."

@@ -13,12 +13,12 @@ use bramble_core::go::quote_bytes;
 use super::cluster::use_installed_certificates;
 use super::command::{Command, Parsed, Program, find_command, unknown_command};
 use super::commands::{ETCDUTL, ROOT};
-use super::{Exit, overview};
+use super::overview;
 use crate::frontend::flags::{CommandLine, GlobalFlags};
 use crate::frontend::help::{description, full_name, usage};
 use crate::frontend::syntax::{Flag, Parser, flags, from_words, listed_flags};
 use crate::frontend::values::require_utf8;
-use crate::terminal::wrap_for;
+use crate::terminal::{CommandError, failure, misuse, wrap_for};
 
 /// The list of commands with which `bramble --help` begins.
 pub fn brief_help() -> String {
@@ -73,7 +73,7 @@ pub(super) struct Call {
 #[derive(Debug, PartialEq)]
 pub(super) enum Rejection {
     /// That of one of Bramble's own commands.
-    Own(Exit),
+    Own(CommandError),
     /// etcdctl's text, which may contain the usage, and so is not wrapped.
     Etcdctl(String),
 }
@@ -121,20 +121,16 @@ impl Call {
 
     /// Has argh parse the arguments of `command`. Like etcdctl, it fails with 1 for a bad flag and
     /// with 128 for bad positional arguments.
-    pub fn parse(&self, command: &Command) -> Result<Parsed, Exit> {
+    pub fn parse(&self, command: &Command) -> Result<Parsed, CommandError> {
         (command.parse)(&self.normalised()).map_err(|error| {
             match error.strip_prefix("Error parsing option") {
-                Some(detail) => {
-                    Exit::error(self.with_hint(&format!("cannot parse option{detail}")))
-                }
-                None => {
-                    Exit::bad_args(self.with_hint(&error.replace("Error parsing", "cannot parse")))
-                }
+                Some(detail) => failure(self.with_hint(&format!("cannot parse option{detail}"))),
+                None => misuse(self.with_hint(&error.replace("Error parsing", "cannot parse"))),
             }
         })
     }
 
-    fn run(mut self, command: &Command, env: &[(String, String)]) -> Result<(), Exit> {
+    fn run(mut self, command: &Command, env: &[(String, String)]) -> Result<(), CommandError> {
         for surplus in &self.surplus {
             eprintln_lossy!(
                 "Warning: ignoring the surplus argument {}",
@@ -143,16 +139,17 @@ impl Call {
         }
         let line = CommandLine {
             program: self.path[0].name,
-            flags: self.global_flags(env).map_err(Exit::error)?,
+            flags: self.global_flags(env).map_err(failure)?,
             env: env.to_vec(),
             before_dashes: self.parser.before_dashes,
         };
         self.check_strings(command)?;
         match self.parse(command)?(&line) {
             // The message may quote stored text.
-            Err(exit) if command.is_own => {
-                Err(Exit { text: escape::bytes(&lossless::bytes(&exit.text)), ..exit })
-            }
+            Err(exit) if command.is_own => Err(CommandError::new(
+                exit.code,
+                escape::bytes(&lossless::bytes(&exit.to_string())),
+            )),
             outcome => outcome,
         }
     }
@@ -217,7 +214,7 @@ impl Call {
 
     /// Checks the arguments that the protocol sends as strings. Keys, values and paths may hold any
     /// bytes.
-    fn check_strings(&self, command: &Command) -> Result<(), Exit> {
+    fn check_strings(&self, command: &Command) -> Result<(), CommandError> {
         let names = match command.name {
             "user" | "member" => usize::MAX,
             "role" => 1,
@@ -242,7 +239,7 @@ impl Call {
 
     fn reject_flag(&self, why: &str) -> Rejection {
         if self.is_own() {
-            Rejection::Own(Exit::error(self.with_hint(why)))
+            Rejection::Own(failure(self.with_hint(why)))
         } else {
             Rejection::Etcdctl(format!("{why}\n{}", usage(&self.path)))
         }
@@ -253,7 +250,7 @@ impl Call {
         let error =
             unknown_command(word, &group, self.current().commands.iter().map(|sub| sub.name));
         if self.is_own() {
-            Rejection::Own(Exit::error(self.with_hint(&error)))
+            Rejection::Own(failure(self.with_hint(&error)))
         } else {
             Rejection::Etcdctl(format!("{error}\nRun '{group} --help' for usage."))
         }
@@ -291,9 +288,10 @@ fn shared_flags(group: &CommandInfoWithArgs) -> Vec<Flag> {
 }
 
 /// Prints the error message, if there is one, and returns the exit code.
-fn report(exit: &Exit) -> u8 {
-    if !exit.text.is_empty() {
-        let text = wrap_for(io::stderr(), &format!("Error: {}\n", exit.text), 2);
+fn report(exit: &CommandError) -> u8 {
+    let message = exit.to_string();
+    if !message.is_empty() {
+        let text = wrap_for(io::stderr(), &format!("Error: {message}\n"), 2);
         _ = io::stderr().write_all(&lossless::bytes(&text));
     }
     exit.code

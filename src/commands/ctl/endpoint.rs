@@ -11,12 +11,12 @@ use bramble_core::pb::etcdserverpb::{
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::Exit;
 use crate::client::{Client, Failure, block_on};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::{HashReport, Health, HealthReport, StatusReport};
 use crate::frontend::session::{Session, check_key_is_readable};
+use crate::terminal::{CommandError, failure};
 
 /// Check the health and status of endpoints
 #[derive(ArgsInfo, FromArgs)]
@@ -65,7 +65,7 @@ struct HashKvArgs {
 }
 
 impl Run for EndpointArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         match self.command {
             Subcommand::Health(HealthArgs { .. }) => health(self.cluster, line),
             Subcommand::Status(StatusArgs { .. }) => status(self.cluster, line),
@@ -75,16 +75,13 @@ impl Run for EndpointArgs {
 }
 
 /// The endpoints to act on: `--endpoints`, or with `--cluster` the client URLs of all members.
-pub fn endpoints(cluster: bool, session: &mut Session) -> Result<Vec<String>, Exit> {
+pub fn endpoints(cluster: bool, session: &mut Session) -> Result<Vec<String>, CommandError> {
     if !cluster {
         return Ok(session.endpoints());
     }
     let response = session.call(&MemberListRequest { linearizable: true });
-    let add_context = |exit: Exit| {
-        Exit::error(format!(
-            "failed to fetch endpoints from etcd cluster member list: {}",
-            exit.text
-        ))
+    let add_context = |exit: CommandError| {
+        failure(format!("failed to fetch endpoints from etcd cluster member list: {}", exit))
     };
     Ok(response
         .map_err(add_context)?
@@ -100,7 +97,7 @@ pub fn took(start: Instant) -> String {
 }
 
 /// `endpoint health`: checks all endpoints concurrently and reports them in completion order.
-fn health(cluster: bool, line: &CommandLine) -> Result<(), Exit> {
+fn health(cluster: bool, line: &CommandLine) -> Result<(), CommandError> {
     // A failed login is reported as the error of its endpoint.
     check_key_is_readable(line)?;
     let mut session = Session::new(line)?;
@@ -131,7 +128,7 @@ fn health(cluster: bool, line: &CommandLine) -> Result<(), Exit> {
     let report = HealthReport(block_on(checks.collect()));
     session.show(&report)?;
     if report.0.iter().any(|health| !health.is_healthy) {
-        return Err(Exit::error("unhealthy cluster"));
+        return Err(failure("unhealthy cluster"));
     }
     Ok(())
 }
@@ -155,7 +152,7 @@ async fn alarms(client: &mut Client, limit: std::time::Duration) -> String {
 }
 
 /// The responses by endpoint, and the last failure.
-type Responses<R> = (Vec<(String, R)>, Option<Exit>);
+type Responses<R> = (Vec<(String, R)>, Option<CommandError>);
 
 /// Runs `call` on each endpoint in turn. Failures are reported on stderr, using `what` to name
 /// the requested data.
@@ -163,8 +160,8 @@ fn call_each<R>(
     cluster: bool,
     session: &mut Session,
     what: &str,
-    call: impl Fn(&mut Session) -> Result<R, Exit>,
-) -> Result<Responses<R>, Exit> {
+    call: impl Fn(&mut Session) -> Result<R, CommandError>,
+) -> Result<Responses<R>, CommandError> {
     let mut responses = Vec::new();
     let mut last_error = None;
     for endpoint in endpoints(cluster, session)? {
@@ -172,7 +169,7 @@ fn call_each<R>(
         match call(session) {
             Ok(response) => responses.push((endpoint, response)),
             Err(exit) => {
-                eprintln_lossy!("Failed to get the {what} of endpoint {endpoint} ({})", exit.text);
+                eprintln_lossy!("Failed to get the {what} of endpoint {endpoint} ({})", exit);
                 last_error = Some(exit);
             }
         }
@@ -181,16 +178,16 @@ fn call_each<R>(
 }
 
 /// `endpoint status`
-fn status(cluster: bool, line: &CommandLine) -> Result<(), Exit> {
+fn status(cluster: bool, line: &CommandLine) -> Result<(), CommandError> {
     let mut session = Session::open(line)?;
     let (responses, last_error) =
         call_each(cluster, &mut session, "status", |session| session.call(&StatusRequest {}))?;
     session.show(&StatusReport(responses))?;
-    last_error.map_or(Ok(()), |_| Err(Exit::error("")))
+    last_error.map_or(Ok(()), |_| Err(failure("")))
 }
 
 /// `endpoint hashkv`
-fn hashkv(args: &HashKvArgs, cluster: bool, line: &CommandLine) -> Result<(), Exit> {
+fn hashkv(args: &HashKvArgs, cluster: bool, line: &CommandLine) -> Result<(), CommandError> {
     let mut session = Session::open(line)?;
     let request = HashKvRequest { revision: args.rev };
     let (responses, last_error) =

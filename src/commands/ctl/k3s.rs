@@ -5,7 +5,6 @@ use std::time::Duration;
 use argh::{ArgsInfo, FromArgs};
 use bramble_core::{escape, json};
 
-use super::Exit;
 use super::cluster::arguments::{options, parse_boards};
 use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::arguments::{LeaveArgs, StepArgs, SwitchArgs};
@@ -19,7 +18,7 @@ use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
 use crate::frontend::session::invocation;
-use crate::terminal::{Consent, LABEL_WIDTH, wrap_for};
+use crate::terminal::{CommandError, Consent, LABEL_WIDTH, failure, misuse, wrap_for};
 
 /// Move k3s servers to Bramble or back, or check this board's. Run it as root, or with --ssh.
 #[derive(ArgsInfo, FromArgs)]
@@ -49,7 +48,7 @@ enum Subcommand {
 struct Status {}
 
 impl Run for K3s {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         match self.command {
             Subcommand::Switch(args) => switch(&args, line),
             Subcommand::Leave(args) => leave(&args, line),
@@ -64,14 +63,14 @@ impl Run for K3s {
     }
 }
 
-fn switch(args: &SwitchArgs, line: &CommandLine) -> Result<(), Exit> {
+fn switch(args: &SwitchArgs, line: &CommandLine) -> Result<(), CommandError> {
     for (has_both, names) in [
         (args.continues && args.fresh, "--continue and --fresh"),
         (args.tls && args.no_tls, "--tls and --no-tls"),
         (args.low_wear && args.no_low_wear, "--low-wear and --no-low-wear"),
     ] {
         if has_both {
-            return Err(Exit::bad_args(format!("{names} exclude each other")));
+            return Err(misuse(format!("{names} exclude each other")));
         }
     }
     let invocation = invocation("k3s", line, Consent { dry_run: args.dry_run, yes: args.yes })?;
@@ -81,15 +80,13 @@ fn switch(args: &SwitchArgs, line: &CommandLine) -> Result<(), Exit> {
         return Ok(single::switch(args, &invocation)?);
     }
     if args.no_tls || args.low_wear || args.continues || args.fresh {
-        return Err(Exit::bad_args(
-            "--no-tls, --low-wear, --continue and --fresh are for a single server",
-        ));
+        return Err(misuse("--no-tls, --low-wear, --continue and --fresh are for a single server"));
     }
     let options = ssh_options(args.ssh_user.as_deref(), args.out.as_deref(), invocation.consent)?;
     Ok(coordinator::run(Direction::Switch, boards(&args.boards)?, &options, timeout)?)
 }
 
-fn leave(args: &LeaveArgs, line: &CommandLine) -> Result<(), Exit> {
+fn leave(args: &LeaveArgs, line: &CommandLine) -> Result<(), CommandError> {
     let invocation = invocation("k3s", line, Consent { dry_run: args.dry_run, yes: args.yes })?;
     let timeout = timeout(args.wait)?;
     if !args.ssh {
@@ -101,9 +98,9 @@ fn leave(args: &LeaveArgs, line: &CommandLine) -> Result<(), Exit> {
 }
 
 /// Validates `--wait`.
-fn timeout(seconds: u32) -> Result<Duration, Exit> {
+fn timeout(seconds: u32) -> Result<Duration, CommandError> {
     if seconds == 0 {
-        return Err(Exit::bad_args("--wait must be at least one second"));
+        return Err(misuse("--wait must be at least one second"));
     }
     Ok(Duration::from_secs(seconds.into()))
 }
@@ -113,28 +110,34 @@ fn require_single(
     boards: &[String],
     ssh_user: Option<&str>,
     out: Option<&str>,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     if !boards.is_empty() || ssh_user.is_some() || out.is_some() {
-        return Err(Exit::bad_args(
+        return Err(misuse(
             "several servers need --ssh. For a route without it, see `bramble k3s step --help`",
         ));
     }
     Ok(())
 }
 
-fn ssh_options(user: Option<&str>, out: Option<&str>, consent: Consent) -> Result<Options, Exit> {
+fn ssh_options(
+    user: Option<&str>,
+    out: Option<&str>,
+    consent: Consent,
+) -> Result<Options, CommandError> {
     let ssh = Ssh::new(true, user)?;
     Ok(Options { ssh, ..options(out, None, consent)? })
 }
 
 /// Parses the named boards. The coordinator decides what it means if there are none.
-fn boards(texts: &[String]) -> Result<Vec<RosterEntry>, Exit> {
+fn boards(texts: &[String]) -> Result<Vec<RosterEntry>, CommandError> {
     if texts.is_empty() { Ok(Vec::new()) } else { parse_boards(texts) }
 }
 
-fn print_status(format: Format) -> Result<(), Exit> {
+fn print_status(format: Format) -> Result<(), CommandError> {
     if !matches!(format, Format::Simple | Format::Json) {
-        return Err(Exit::bad_feature("k3s status supports only --write-out=simple and json"));
+        return Err(CommandError::bad_feature(
+            "k3s status supports only --write-out=simple and json",
+        ));
     }
     let assessment = Assessment::take()?.with_service_state();
     report::publish();
@@ -152,5 +155,5 @@ fn print_status(format: Format) -> Result<(), Exit> {
             );
         }
     }
-    assessment.report.problem().map_or(Ok(()), |_| Err(Exit::error("")))
+    assessment.report.problem().map_or(Ok(()), |_| Err(failure("")))
 }

@@ -12,7 +12,6 @@ use bramble_core::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse,
 };
 
-use super::Exit;
 use crate::client::{Failure, RANGE_STREAM, block_on, timeout_after};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
@@ -20,14 +19,19 @@ use crate::frontend::output::Format;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::{Session, call_and_show};
 use crate::frontend::values::lease_id;
+use crate::terminal::{CommandError, misuse};
 
 /// Returns the key and range end selected by the arguments, `--prefix` and `--from-key`.
-fn range(args: &[String], prefix: bool, from_key: bool) -> Result<(Vec<u8>, Vec<u8>), Exit> {
+fn range(
+    args: &[String],
+    prefix: bool,
+    from_key: bool,
+) -> Result<(Vec<u8>, Vec<u8>), CommandError> {
     let key = lossless::bytes(&args[0]);
     if let Some(end) = args.get(1) {
         if prefix || from_key {
             let why = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
-            return Err(Exit::bad_args(why));
+            return Err(misuse(why));
         }
         return Ok((key, lossless::bytes(end)));
     }
@@ -40,9 +44,9 @@ fn range(args: &[String], prefix: bool, from_key: bool) -> Result<(Vec<u8>, Vec<
     })
 }
 
-fn check_exclusive(has_both: bool, one: &str, other: &str) -> Result<(), Exit> {
+fn check_exclusive(has_both: bool, one: &str, other: &str) -> Result<(), CommandError> {
     if has_both {
-        return Err(Exit::bad_args(format!(
+        return Err(misuse(format!(
             "`--{one}` and `--{other}` cannot be set at the same time, choose one"
         )));
     }
@@ -50,11 +54,13 @@ fn check_exclusive(has_both: bool, one: &str, other: &str) -> Result<(), Exit> {
 }
 
 /// Whether `--consistency` selects a serializable read.
-pub fn is_serializable(consistency: &str) -> Result<bool, Exit> {
+pub fn is_serializable(consistency: &str) -> Result<bool, CommandError> {
     match consistency {
         "s" => Ok(true),
         "l" => Ok(false),
-        other => Err(Exit::bad_feature(format!("unknown consistency flag {}", quote(other)))),
+        other => {
+            Err(CommandError::bad_feature(format!("unknown consistency flag {}", quote(other))))
+        }
     }
 }
 
@@ -113,9 +119,9 @@ pub struct GetArgs {
 }
 
 /// Builds the request of `get`.
-pub fn range_request(get: &GetArgs) -> Result<RangeRequest, Exit> {
+pub fn range_request(get: &GetArgs) -> Result<RangeRequest, CommandError> {
     if get.args.is_empty() {
-        return Err(Exit::bad_args(
+        return Err(misuse(
             "get command needs one argument as key and an optional argument as range_end",
         ));
     }
@@ -127,7 +133,7 @@ pub fn range_request(get: &GetArgs) -> Result<RangeRequest, Exit> {
         "" => SortOrder::None,
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
-        _ => return Err(Exit::bad_feature(format!("bad sort order {}", get.order))),
+        _ => return Err(CommandError::bad_feature(format!("bad sort order {}", get.order))),
     };
     let target = match &*get.sort_by.to_uppercase() {
         "" | "KEY" => SortTarget::Key,
@@ -135,7 +141,7 @@ pub fn range_request(get: &GetArgs) -> Result<RangeRequest, Exit> {
         "MODIFY" => SortTarget::Mod,
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
-        _ => return Err(Exit::bad_feature(format!("bad sort target {}", get.sort_by))),
+        _ => return Err(CommandError::bad_feature(format!("bad sort target {}", get.sort_by))),
     };
     // Ascending key order is the default, and an explicit sort makes the server read all keys
     // first.
@@ -150,7 +156,7 @@ pub fn range_request(get: &GetArgs) -> Result<RangeRequest, Exit> {
     ] {
         if max > 0 && min > max {
             let why = format!("getMin{names}(={min}) > getMax{names}(={max})");
-            return Err(Exit::bad_feature(why));
+            return Err(CommandError::bad_feature(why));
         }
     }
     Ok(RangeRequest {
@@ -171,7 +177,7 @@ pub fn range_request(get: &GetArgs) -> Result<RangeRequest, Exit> {
 }
 
 impl Run for GetArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let request = range_request(&self)?;
         let mut session = Session::open(line)?;
         let response = if self.stream {
@@ -180,18 +186,21 @@ impl Run for GetArgs {
             session.call(&request)?
         };
         if request.count_only && session.out.format != Format::Fields {
-            return Err(Exit::bad_args("--count-only is only for `--write-out=fields`"));
+            return Err(misuse("--count-only is only for `--write-out=fields`"));
         }
         session.out.values_only = self.print_value_only;
         if session.out.values_only && session.out.format != Format::Simple {
-            return Err(Exit::bad_args("print-value-only is only for `--write-out=simple`"));
+            return Err(misuse("print-value-only is only for `--write-out=simple`"));
         }
         session.show(&response)
     }
 }
 
 /// Calls `RangeStream` and merges the chunks into one response.
-fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeResponse, Exit> {
+fn range_stream(
+    session: &mut Session,
+    request: &RangeRequest,
+) -> Result<RangeResponse, CommandError> {
     let limit = session.timeout;
     let receive = async {
         let (connection, call) =
@@ -231,13 +240,12 @@ pub struct PutArgs {
 }
 
 /// Builds the request of `put`. Reads the value from stdin if it is not an argument.
-pub fn put_request(put: &PutArgs) -> Result<PutRequest, Exit> {
-    let too_few =
-        || Exit::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
+pub fn put_request(put: &PutArgs) -> Result<PutRequest, CommandError> {
+    let too_few = || misuse("put command needs 1 argument and input from stdin or 2 arguments");
     let key = lossless::bytes(put.args.first().ok_or_else(too_few)?);
     let ignore_value = put.ignore_value;
     if ignore_value && put.args.len() > 1 {
-        return Err(Exit::bad_args("put command needs only 1 argument when 'ignore-value' is set"));
+        return Err(misuse("put command needs only 1 argument when 'ignore-value' is set"));
     }
     let value = match put.args.get(1) {
         Some(value) => lossless::bytes(value),
@@ -261,7 +269,7 @@ fn read_stdin() -> Option<Vec<u8>> {
 }
 
 impl Run for PutArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let request = put_request(&self)?;
         call_and_show(line, &request)
     }
@@ -289,9 +297,9 @@ pub struct DelArgs {
 
 /// Builds the request of `del`. For two arguments without `--range`, it warns and sleeps for two
 /// seconds so that the user can cancel.
-pub fn delete_request(del: &DelArgs) -> Result<DeleteRangeRequest, Exit> {
+pub fn delete_request(del: &DelArgs) -> Result<DeleteRangeRequest, CommandError> {
     if del.args.is_empty() || del.args.len() > 2 {
-        return Err(Exit::bad_args(
+        return Err(misuse(
             "del command needs one argument as key and an optional argument as range_end",
         ));
     }
@@ -310,7 +318,7 @@ pub fn delete_request(del: &DelArgs) -> Result<DeleteRangeRequest, Exit> {
 }
 
 impl Run for DelArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let request = delete_request(&self)?;
         let mut session = Session::open(line)?;
         let response = if request.range_end.is_empty() {

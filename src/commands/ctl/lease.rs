@@ -11,7 +11,6 @@ use bramble_core::pb::etcdserverpb::{
 use futures_lite::future;
 use smol::Timer;
 
-use super::Exit;
 use crate::client::{Client, Connection, Failure, Method, Renewals, block_on, timeout_after};
 use crate::frontend::command::{Run, group};
 use crate::frontend::flags::CommandLine;
@@ -19,6 +18,7 @@ use crate::frontend::format::{self, Revoked, TimeToLive};
 use crate::frontend::output::Format;
 use crate::frontend::session::Session;
 use crate::frontend::values::{integer, lease_id};
+use crate::terminal::{CommandError, misuse};
 
 group! {
     /// Manage leases, which delete their keys unless they are renewed in time
@@ -41,17 +41,15 @@ struct GrantArgs {
 }
 
 impl Run for GrantArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [ttl] = &self.args[..] else {
-            return Err(Exit::bad_args("lease grant command needs TTL argument"));
+            return Err(misuse("lease grant command needs TTL argument"));
         };
-        let ttl = integer(ttl, 10, "ParseInt")
-            .map_err(|why| Exit::bad_args(format!("bad TTL ({why})")))?;
+        let ttl = integer(ttl, 10, "ParseInt").map_err(|why| misuse(format!("bad TTL ({why})")))?;
         let mut session = Session::open(line)?;
         let response = session.call(&LeaseGrantRequest { ttl, id: 0 });
-        let response = response.map_err(|exit| Exit {
-            text: format!("failed to grant lease ({})", exit.text),
-            ..exit
+        let response = response.map_err(|exit| {
+            CommandError::new(exit.code, format!("failed to grant lease ({exit})"))
         })?;
         session.show(&response)
     }
@@ -66,24 +64,23 @@ struct RevokeArgs {
 }
 
 impl Run for RevokeArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [id] = &self.args[..] else {
-            return Err(Exit::bad_args("lease revoke command needs 1 argument"));
+            return Err(misuse("lease revoke command needs 1 argument"));
         };
         let id = lease_id(id, " arg")?;
         let mut session = Session::open(line)?;
         let response = session.call(&LeaseRevokeRequest { id });
-        let response = response.map_err(|exit| Exit {
-            text: format!("failed to revoke lease ({})", exit.text),
-            ..exit
+        let response = response.map_err(|exit| {
+            CommandError::new(exit.code, format!("failed to revoke lease ({exit})"))
         })?;
         session.show(&Revoked(id, response))
     }
 }
 
 /// etcdctl uses the exit code of a connection error for every failure of these commands.
-fn as_connection_error(exit: Exit) -> Exit {
-    Exit::bad_connection(exit.text)
+fn as_connection_error(exit: CommandError) -> CommandError {
+    CommandError::bad_connection(exit.to_string())
 }
 
 /// Show the time until a lease expires
@@ -98,9 +95,9 @@ struct TimeToLiveArgs {
 }
 
 impl Run for TimeToLiveArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [id] = &self.args[..] else {
-            return Err(Exit::bad_args("lease timetolive command needs lease ID as argument"));
+            return Err(misuse("lease timetolive command needs lease ID as argument"));
         };
         let id = lease_id(id, " arg")?;
         let keys = self.keys;
@@ -121,7 +118,7 @@ struct ListArgs {
 }
 
 impl Run for ListArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let mut session = Session::open(line)?;
         let response =
             session.call_without_timeout(&LeaseLeasesRequest {}).map_err(as_connection_error)?;
@@ -141,9 +138,9 @@ struct KeepAliveArgs {
 }
 
 impl Run for KeepAliveArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [id] = &self.args[..] else {
-            return Err(Exit::bad_args("lease keep-alive command needs lease ID as argument"));
+            return Err(misuse("lease keep-alive command needs lease ID as argument"));
         };
         let id = lease_id(id, " arg")?;
         let mut session = Session::open(line)?;
@@ -151,7 +148,7 @@ impl Run for KeepAliveArgs {
             let response = block_on(renew(&mut session.client, id, None))
                 .map_err(|failure| as_connection_error(failure.into()))?;
             if response.ttl <= 0 {
-                return Err(Exit::bad_connection("etcdserver: requested lease not found"));
+                return Err(CommandError::bad_connection("etcdserver: requested lease not found"));
             }
             return session.show(&response);
         }

@@ -19,7 +19,6 @@ use bramble_core::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 use futures_lite::{StreamExt, future};
 
-use super::Exit;
 use super::lease::KeepAlive;
 use super::watch::ended;
 use crate::client::{Client, block_on};
@@ -28,6 +27,7 @@ use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::Session;
 use crate::frontend::watch_stream::{WatchStream, reason};
+use crate::terminal::{CommandError, failure, misuse};
 
 /// The lease TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
 const DEFAULT_TTL: i64 = 60;
@@ -44,9 +44,9 @@ pub struct LockArgs {
 }
 
 impl Run for LockArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let Some((name, command)) = self.args.split_first() else {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "lock takes a lock name argument and an optional command to execute",
             ));
         };
@@ -67,13 +67,13 @@ pub struct ElectArgs {
 }
 
 impl Run for ElectArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         match (&self.args[..], self.listen) {
             ([name], true) => observe(line, name),
             ([name, value], false) => campaign(line, name, value, DEFAULT_TTL, &[]),
-            ([_], false) => Err(Exit::bad_args("no proposal argument but -l not set")),
-            ([_, _], true) => Err(Exit::bad_args("proposal given but -l is set")),
-            _ => Err(Exit::bad_args(
+            ([_], false) => Err(misuse("no proposal argument but -l not set")),
+            ([_, _], true) => Err(misuse("proposal given but -l is set")),
+            _ => Err(misuse(
                 "elect takes one election name argument and an optional proposal argument",
             )),
         }
@@ -81,7 +81,7 @@ impl Run for ElectArgs {
 }
 
 /// Prints the current leader and each later one, until a signal arrives.
-fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
+fn observe(line: &CommandLine, name: &str) -> Result<(), CommandError> {
     let mut queue = Queue::open(line, name)?;
     let mut signals = signals()?;
     let mut shown = 0;
@@ -97,9 +97,9 @@ fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
 }
 
 /// Returns a stream of SIGTERM and SIGINT.
-pub fn signals() -> Result<Signals, Exit> {
+pub fn signals() -> Result<Signals, CommandError> {
     Signals::new([Signal::Term, Signal::Int])
-        .map_err(|error| Exit::error(format!("cannot wait for signals: {error}")))
+        .map_err(|error| failure(format!("cannot wait for signals: {error}")))
 }
 
 /// Returns `outcome` at the next signal.
@@ -115,7 +115,7 @@ fn campaign(
     value: &str,
     ttl: i64,
     command: &[String],
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     let mut queue = Queue::open(line, name)?;
     // The lease is renewed on a second connection, because the first is busy waiting.
     let mut lease_client = queue.session.client.sibling(0);
@@ -136,7 +136,7 @@ struct Queue {
 }
 
 impl Queue {
-    fn open(line: &CommandLine, name: &str) -> Result<Queue, Exit> {
+    fn open(line: &CommandLine, name: &str) -> Result<Queue, CommandError> {
         Ok(Queue {
             session: Session::open(line)?,
             prefix: format!("{name}/"),
@@ -149,7 +149,7 @@ impl Queue {
     async fn first(
         &mut self,
         is_awaited: impl Fn(Option<&KeyValue>) -> bool,
-    ) -> Result<RangeResponse, Exit> {
+    ) -> Result<RangeResponse, CommandError> {
         let client = &mut self.session.client;
         let (key, range_end) = prefix_range::<Bytes>(&lossless::bytes(&self.prefix));
         let oldest = RangeRequest {
@@ -180,7 +180,7 @@ impl Queue {
             let notification = self.events.next(client).await?;
             // A compaction is harmless: the next range request reads the current state.
             if notification.response.canceled && notification.response.compact_revision == 0 {
-                return Err(Exit::error(reason(&notification.response)));
+                return Err(failure(reason(&notification.response)));
             }
         }
     }
@@ -192,12 +192,12 @@ impl Queue {
         lease: &LeaseGrantResponse,
         lease_client: &mut Client,
         command: &[String],
-    ) -> Result<(), Exit> {
+    ) -> Result<(), CommandError> {
         let mut signals = signals()?;
         let mut keep_alive = KeepAlive::granted(lease);
         let mut expired = pin!(async {
             while let Ok(Some(_)) = keep_alive.renew_when_due(lease_client).await {}
-            Exit::error("session expired")
+            failure("session expired")
         });
 
         let key = format!("{}{:x}", self.prefix, lease.id);
@@ -216,13 +216,13 @@ impl Queue {
             self.first(|kv| kv.is_none_or(|kv| kv.key == own_key || kv.create_revision >= written))
                 .await
         };
-        let interrupted = on_signal(&mut signals, Err(Exit::error("context canceled")));
+        let interrupted = on_signal(&mut signals, Err(failure("context canceled")));
         let response = block_on(future::or(
             acquired,
             future::or(interrupted, async { Err(expired.as_mut().await) }),
         ))?;
         if response.kvs.first().is_none_or(|kv| kv.key != own_key) {
-            return Err(Exit::error(format!(
+            return Err(failure(format!(
                 "key {key} was deleted while waiting for the lock or election"
             )));
         }
@@ -247,9 +247,9 @@ impl Queue {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => {
                 let code = status.code().and_then(|code| u8::try_from(code).ok());
-                Err(Exit::new(code.unwrap_or(u8::MAX), ended(status)))
+                Err(CommandError::new(code.unwrap_or(u8::MAX), ended(status)))
             }
-            Err(error) => Err(Exit::error(format!("{program}: {error}"))),
+            Err(error) => Err(failure(format!("{program}: {error}"))),
         }
     }
 }

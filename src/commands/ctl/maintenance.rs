@@ -9,13 +9,13 @@ use bramble_core::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, DefragmentRequest,
 };
 
-use super::Exit;
 use super::endpoint::{endpoints, took};
 use crate::frontend::command::{Run, group};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::{Session, call_and_show};
 use crate::frontend::values::{integer, require_no_args};
 use crate::terminal::progress::with_elapsed;
+use crate::terminal::{CommandError, failure, misuse};
 
 const LIST_ALARMS: AlarmRequest =
     AlarmRequest { action: AlarmAction::Get as i32, member_id: 0, alarm: AlarmType::None as i32 };
@@ -32,11 +32,11 @@ pub struct CompactionArgs {
 }
 
 impl Run for CompactionArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [revision] = &self.args[..] else {
-            return Err(Exit::bad_args("compaction command needs 1 argument"));
+            return Err(misuse("compaction command needs 1 argument"));
         };
-        let revision = integer(revision, 10, "ParseInt").map_err(Exit::error)?;
+        let revision = integer(revision, 10, "ParseInt").map_err(failure)?;
         let mut session = Session::open(line)?;
         let request = CompactionRequest { revision, physical: self.physical };
         if request.physical {
@@ -66,7 +66,7 @@ pub struct DefragArgs {
 
 impl Run for DefragArgs {
     /// Defragments the endpoints one at a time, or a data directory.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         if let Some(dir) = &self.data_dir {
             return super::offline::defrag_directory(&lossless::path(dir));
         }
@@ -77,7 +77,7 @@ impl Run for DefragArgs {
             let start = Instant::now();
             let step = format!("Defragmenting {}", bramble_core::escape::text(&endpoint));
             match with_elapsed(&step, || session.call_long(&DefragmentRequest {}))
-                .map_err(Exit::from)
+                .map_err(CommandError::from)
             {
                 Ok(_) => session.out.line(format_args!(
                     "Finished defragmenting etcd member[{endpoint}]. took {}",
@@ -88,13 +88,13 @@ impl Run for DefragArgs {
                     eprintln_lossy!(
                         "Failed to defragment etcd member[{endpoint}]. took {}. ({})",
                         took(start),
-                        exit.text
+                        exit.to_string()
                     );
                 }
             }
             session.out.flush()?;
         }
-        if has_failed { Err(Exit::error("")) } else { Ok(()) }
+        if has_failed { Err(failure("")) } else { Ok(()) }
     }
 }
 
@@ -116,7 +116,7 @@ struct AlarmListArgs {
 }
 
 impl Run for AlarmListArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "alarm list command accepts no arguments")?;
         call_and_show(line, &LIST_ALARMS)
     }
@@ -131,7 +131,7 @@ struct AlarmDisarmArgs {
 }
 
 impl Run for AlarmDisarmArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "alarm disarm command accepts no arguments")?;
         let mut session = Session::open(line)?;
         // Each alarm needs its own request. The responses are merged for printing.

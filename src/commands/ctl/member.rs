@@ -9,30 +9,31 @@ use bramble_core::pb::etcdserverpb::{
 };
 use prost::Message;
 
-use super::{Exit, kv};
+use super::kv;
 use crate::frontend::command::{Run, group};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::{LeaderTransfer, MembershipChange};
 use crate::frontend::output::Format;
 use crate::frontend::session::{Session, call_and_show};
 use crate::frontend::values::{integer, member_id};
+use crate::terminal::{CommandError, failure, misuse};
 
 /// Parses the member id, which must be the only argument.
-fn id_argument(args: &[String]) -> Result<u64, Exit> {
-    let [id] = args else { return Err(Exit::bad_args("member ID is not provided")) };
+fn id_argument(args: &[String]) -> Result<u64, CommandError> {
+    let [id] = args else { return Err(misuse("member ID is not provided")) };
     member_id(id)
 }
 
-fn peer_urls(urls: &str) -> Result<Vec<String>, Exit> {
+fn peer_urls(urls: &str) -> Result<Vec<String>, CommandError> {
     match urls {
-        "" => Err(Exit::bad_args("member peer urls not provided")),
+        "" => Err(misuse("member peer urls not provided")),
         urls => Ok(urls.split(',').map(str::to_owned).collect()),
     }
 }
 
 /// Validates the URLs on the client side, as etcd's Go client does.
-fn validate_urls(urls: &[String]) -> Result<(), Exit> {
-    urls.iter().try_for_each(|url| Url::parse(url).map(drop)).map_err(Exit::error)
+fn validate_urls(urls: &[String]) -> Result<(), CommandError> {
+    urls.iter().try_for_each(|url| Url::parse(url).map(drop)).map_err(failure)
 }
 
 group! {
@@ -63,12 +64,12 @@ struct AddArgs {
 
 impl Run for AddArgs {
     /// Also prints the settings to start the new member with.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [name] = &self.args[..] else {
             let urls = self.args.iter().filter(|arg| arg.to_lowercase().starts_with("http"));
             let hints: String =
                 urls.map(|url| format!(", did you mean --peer-urls={url}")).collect();
-            return Err(Exit::bad_args(if self.args.is_empty() {
+            return Err(misuse(if self.args.is_empty() {
                 "member name not provided".into()
             } else {
                 format!("too many arguments{hints}")
@@ -120,7 +121,7 @@ struct RemoveArgs {
 }
 
 impl Run for RemoveArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let id = id_argument(&self.args)?;
         let mut session = Session::open(line)?;
         let response = session.call(&MemberRemoveRequest { id })?;
@@ -140,7 +141,7 @@ struct UpdateArgs {
 }
 
 impl Run for UpdateArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let request = MemberUpdateRequest {
             id: id_argument(&self.args)?,
             peer_ur_ls: peer_urls(&self.peer_urls)?,
@@ -166,7 +167,7 @@ struct PromoteArgs {
 }
 
 impl Run for PromoteArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let id = id_argument(&self.args)?;
         let mut session = Session::open(line)?;
         let response = session.call(&MemberPromoteRequest { id })?;
@@ -187,7 +188,7 @@ struct ListArgs {
 }
 
 impl Run for ListArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let request = MemberListRequest { linearizable: !kv::is_serializable(&self.consistency)? };
         call_and_show(line, &request)
     }
@@ -203,11 +204,11 @@ pub struct MoveLeaderArgs {
 
 impl Run for MoveLeaderArgs {
     /// Only the leader can transfer leadership, so it must be among the endpoints.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [target] = &self.args[..] else {
-            return Err(Exit::bad_args("move-leader command needs 1 argument"));
+            return Err(misuse("move-leader command needs 1 argument"));
         };
-        let target_id = integer(target, 16, "ParseUint").map_err(Exit::bad_args)?;
+        let target_id = integer(target, 16, "ParseUint").map_err(misuse)?;
         let mut session = Session::open(line)?;
         let endpoints = session.endpoints();
         for endpoint in &endpoints {
@@ -218,6 +219,6 @@ impl Run for MoveLeaderArgs {
                 return session.show(&LeaderTransfer(status.leader, target_id, response));
             }
         }
-        Err(Exit::bad_args(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
+        Err(misuse(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
     }
 }

@@ -9,13 +9,12 @@ use bramble_core::go::format_bytes;
 use bramble_core::migrate::{History, Options, Outcome, Report, migrate};
 use bramble_core::plural::counted;
 
-use super::Exit;
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
 use crate::frontend::saved_state::read_identities;
-use crate::terminal::print_lines;
 use crate::terminal::progress::with_steps;
+use crate::terminal::{CommandError, failure, misuse, print_lines};
 
 /// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every
 /// revision.
@@ -80,14 +79,14 @@ pub struct Migrate {
 }
 
 impl Run for Migrate {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         if !self.unexpected.is_empty() || self.from.is_empty() || self.data_dir.is_empty() {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "migrate takes no arguments, and requires --from PATH and --data-dir DIR",
             ));
         }
         Format::require_simple(line, "migrate")?;
-        let config = server_config(&self.server_flags(), &[]).map_err(Exit::error)?;
+        let config = server_config(&self.server_flags(), &[]).map_err(failure)?;
         let options = Options {
             from: lossless::path(&self.from),
             from_wal_dir: self.from_wal_dir.as_deref().map(lossless::path),

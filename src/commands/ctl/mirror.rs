@@ -12,13 +12,13 @@ use bramble_core::pb::etcdserverpb::{
 use bramble_core::pb::mvccpb::event::EventType;
 use bytes::Bytes;
 
-use super::Exit;
 use crate::client::{Client, Endpoint, Failure, Options, block_on, timeout_after};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::{Session, log_in, login, tls};
 use crate::frontend::watch_stream::{WatchStream, reason};
+use crate::terminal::{CommandError, failure, misuse};
 
 /// The number of keys per range request.
 const BATCH: i64 = 1000;
@@ -120,14 +120,14 @@ pub struct MakeMirrorArgs {
 }
 
 impl Run for MakeMirrorArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [endpoint] = &self.args[..] else {
-            return Err(Exit::bad_args("make-mirror takes one destination argument"));
+            return Err(misuse("make-mirror takes one destination argument"));
         };
         if self.no_dest_prefix && !self.dest_prefix.is_empty() {
             let why =
                 "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
-            return Err(Exit::bad_args(why));
+            return Err(misuse(why));
         }
         // etcdctl asks for the destination's password first.
         let credentials = login(&self.dest_user, &self.dest_password, "Destination Password: ")?;
@@ -179,7 +179,7 @@ impl Run for MakeMirrorArgs {
 }
 
 /// Copies all existing keys at a single revision, and returns that revision.
-async fn copy_existing(source: &mut Client, mirror: &mut Mirror) -> Result<i64, Exit> {
+async fn copy_existing(source: &mut Client, mirror: &mut Mirror) -> Result<i64, CommandError> {
     let (key, range_end) = prefix_range(&mirror.prefix);
     let mut request = RangeRequest { key, range_end, limit: BATCH, ..RangeRequest::default() };
     loop {
@@ -206,7 +206,7 @@ async fn follow_changes(
     source: &mut Client,
     mirror: &mut Mirror,
     start_revision: i64,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     let (key, range_end) = prefix_range(&mirror.prefix);
     let mut events = WatchStream::default();
     events.add(
@@ -221,7 +221,7 @@ async fn follow_changes(
             continue;
         };
         if notification.response.canceled {
-            return Err(Exit::error(reason(&notification.response)));
+            return Err(failure(reason(&notification.response)));
         }
         let mut revision = 0;
         for event in notification.response.events {

@@ -51,7 +51,6 @@ mod user;
 mod verify;
 mod watch;
 
-use crate::terminal::Exit;
 pub use dispatch::{brief_help, first_word, is_command, run};
 // For the fuzz targets.
 pub use crate::board::machine::environment;

@@ -16,13 +16,13 @@ use bramble_core::config::lossless;
 use bramble_core::error::Error;
 use bramble_core::server::offline::{check_stopped, defragment, member_of_checkpoint};
 
-use super::Exit;
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Output;
 use crate::frontend::saved_state::{print_warnings, read_identities};
 use crate::frontend::session::show;
 use crate::terminal::progress::{with_elapsed, with_progress};
+use crate::terminal::{CommandError, failure};
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -39,9 +39,9 @@ pub struct DefragArgs {
 
 impl Run for DefragArgs {
     /// Like etcdutl, it prints nothing on stdout.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let Some(dir) = &self.data_dir else {
-            return Err(Exit::error("required flag(s) \"data-dir\" not set"));
+            return Err(failure("required flag(s) \"data-dir\" not set"));
         };
         let dir = lossless::path(dir);
         wait_until_stopped(&dir, line);
@@ -50,16 +50,16 @@ impl Run for DefragArgs {
 }
 
 /// Defragments a member's data directory. Fails at once if the member is running.
-pub fn defrag_directory(dir: &Path) -> Result<(), Exit> {
+pub fn defrag_directory(dir: &Path) -> Result<(), CommandError> {
     with_elapsed("Defragmenting", || defragment(dir)).map_err(|fault| {
         let advice =
             if fault.is_corruption() { ". Start the member first, which repairs it" } else { "" };
-        let failure = format!(
+        let message = format!(
             "Failed to defragment etcd data[{}] ({}){advice}",
             dir.display(),
             fault.cause()
         );
-        Exit::error(bramble_core::escape::text(&failure))
+        failure(bramble_core::escape::text(&message))
     })
 }
 
@@ -78,9 +78,9 @@ pub struct HashKvArgs {
 }
 
 impl Run for HashKvArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [path] = &self.args[..] else {
-            return Err(Exit::error(format!("accepts 1 arg(s), received {}", self.args.len())));
+            return Err(failure(format!("accepts 1 arg(s), received {}", self.args.len())));
         };
         let mut out = Output::new(line)?;
         let path = lossless::path(path);
@@ -90,8 +90,8 @@ impl Run for HashKvArgs {
             with_progress(|progress| backup::hash_kv(&path, &identities, self.rev, progress))?;
         print_warnings(&hashed.warnings);
         let hash = hashed.hash.map_err(|error| match error {
-            Error::Compacted => Exit::error("mvcc: required revision has been compacted"),
-            _ => Exit::error("mvcc: required revision is a future revision"),
+            Error::Compacted => failure("mvcc: required revision has been compacted"),
+            _ => failure("mvcc: required revision is a future revision"),
         })?;
         show(&hash, &mut out)
     }

@@ -9,13 +9,13 @@ use bramble_core::pb::etcdserverpb::{
 };
 use bytes::Bytes;
 
-use super::Exit;
 use crate::frontend::command::{Run, group};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::{Acknowledged, RoleDetails};
 use crate::frontend::prefix::prefix_end;
 use crate::frontend::session::{Session, call_and_show};
 use crate::frontend::values::{name_argument, require_no_args};
+use crate::terminal::{CommandError, misuse};
 
 group! {
     /// Manage roles, which permit reading and writing ranges of keys
@@ -39,7 +39,7 @@ struct AddArgs {
 }
 
 impl Run for AddArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let role = name_argument(&self.args, "role", "add")?;
         let mut session = Session::open(line)?;
         let response = session.call(&AuthRoleAddRequest { name: role.into() })?;
@@ -56,7 +56,7 @@ struct DeleteArgs {
 }
 
 impl Run for DeleteArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let role = name_argument(&self.args, "role", "delete")?;
         let mut session = Session::open(line)?;
         let response = session.call(&AuthRoleDeleteRequest { role: role.into() })?;
@@ -73,7 +73,7 @@ struct GetArgs {
 }
 
 impl Run for GetArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let role = name_argument(&self.args, "role", "get")?;
         let mut session = Session::open(line)?;
         let response = session.call(&AuthRoleGetRequest { role: role.into() })?;
@@ -90,7 +90,7 @@ struct ListArgs {
 }
 
 impl Run for ListArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "role list command requires no arguments")?;
         call_and_show(line, &AuthRoleListRequest {})
     }
@@ -111,14 +111,14 @@ struct GrantPermissionArgs {
 }
 
 impl Run for GrantPermissionArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [role, kind, key, rest @ ..] = &self.args[..] else {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "role grant command requires role name, permission type, and key [endkey] as its argument",
             ));
         };
         let kind = permission::Type::from_str_name(&kind.to_uppercase())
-            .ok_or_else(|| Exit::bad_args(format!("invalid permission type: {kind}")))?;
+            .ok_or_else(|| misuse(format!("invalid permission type: {kind}")))?;
         let (key, range_end) = range(self.prefix, self.from_key, key, rest.first())?;
         let perm = Some(Permission { perm_type: kind.into(), key, range_end });
         let mut session = Session::open(line)?;
@@ -143,9 +143,9 @@ struct RevokePermissionArgs {
 }
 
 impl Run for RevokePermissionArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [role, start, rest @ ..] = &self.args[..] else {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "role revoke-permission command requires role name and key [endkey] as its argument",
             ));
         };
@@ -174,7 +174,7 @@ fn range(
     from_key: bool,
     key: &str,
     end: Option<&String>,
-) -> Result<(Bytes, Bytes), Exit> {
+) -> Result<(Bytes, Bytes), CommandError> {
     // A permission cannot start at the empty key, so that stands for the smallest key. etcdctl
     // ignores END in this case.
     let (start, end) = if key.is_empty() { ("\0", None) } else { (key, end) };
@@ -183,14 +183,14 @@ fn range(
         (None, true, false) => prefix_end(&lossless::bytes(key)),
         (None, false, true) => vec![0],
         (None, true, true) => {
-            return Err(Exit::bad_args("--from-key and --prefix flags are mutually exclusive"));
+            return Err(misuse("--from-key and --prefix flags are mutually exclusive"));
         }
         (Some(end), false, false) => lossless::bytes(end),
         (Some(_), true, _) => {
-            return Err(Exit::bad_args("unexpected endkey argument with --prefix flag"));
+            return Err(misuse("unexpected endkey argument with --prefix flag"));
         }
         (Some(_), false, true) => {
-            return Err(Exit::bad_args("unexpected endkey argument with --from-key flag"));
+            return Err(misuse("unexpected endkey argument with --from-key flag"));
         }
     };
     Ok((lossless::bytes(start).into(), range_end.into()))

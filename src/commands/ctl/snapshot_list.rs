@@ -6,12 +6,12 @@ use bramble_core::escape;
 use bramble_core::go::format_bytes;
 use serde::Serialize;
 
-use super::Exit;
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::{destination, print_warnings};
+use crate::terminal::{CommandError, misuse};
 
 const COLUMNS: &[&str] = &[
     "member",
@@ -36,11 +36,9 @@ pub struct ListArgs {
 }
 
 impl Run for ListArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         if self.args.len() > 1 {
-            return Err(Exit::bad_args(
-                "snapshot list expects one argument: a directory or an s3:// URL",
-            ));
+            return Err(misuse("snapshot list expects one argument: a directory or an s3:// URL"));
         }
         let mut out = Output::new(line)?;
         let destination = destination(self.args.first().map(String::as_str), line)?;

@@ -10,13 +10,14 @@ use bramble_core::pb::etcdserverpb::compare::{CompareResult, CompareTarget, Targ
 use bramble_core::pb::etcdserverpb::request_op::Request;
 use bramble_core::pb::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
+use super::kv;
 use super::tokenize::{split, unquote};
-use super::{Exit, kv};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::Session;
 use crate::frontend::syntax::Parser;
 use crate::frontend::values::{integer, require_no_args};
+use crate::terminal::CommandError;
 
 /// Run a transaction read from stdin; use -i to be prompted for its parts
 #[derive(ArgsInfo, FromArgs)]
@@ -30,7 +31,7 @@ pub struct TxnArgs {
 }
 
 impl Run for TxnArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "txn command does not accept argument")?;
         let mut session = Session::open(line)?;
         let mut prompt = |text: &str| match self.interactive {
@@ -52,16 +53,16 @@ impl Run for TxnArgs {
 }
 
 /// Parses each line of stdin with `read`, up to an empty line.
-fn read_section<T>(read: impl Fn(&str) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
+fn read_section<T>(read: impl Fn(&str) -> Result<T, CommandError>) -> Result<Vec<T>, CommandError> {
     let mut found = Vec::new();
     loop {
         let mut line = Vec::new();
         let count = io::stdin()
             .lock()
             .read_until(b'\n', &mut line)
-            .map_err(|error| Exit::invalid_input(error.to_string()))?;
+            .map_err(|error| CommandError::invalid_input(error.to_string()))?;
         if count == 0 || !line.ends_with(b"\n") {
-            return Err(Exit::invalid_input("EOF"));
+            return Err(CommandError::invalid_input("EOF"));
         }
         match lossless::encode(&line).trim() {
             "" => return Ok(found),
@@ -71,12 +72,12 @@ fn read_section<T>(read: impl Fn(&str) -> Result<T, Exit>) -> Result<Vec<T>, Exi
 }
 
 /// Parses an operation such as `put a 1`. It accepts the flags of the command with that name.
-fn operation(text: &str) -> Result<RequestOp, Exit> {
-    let words = split(text).map_err(Exit::invalid_input)?;
+fn operation(text: &str) -> Result<RequestOp, CommandError> {
+    let words = split(text).map_err(CommandError::invalid_input)?;
     if words.len() < 2 {
-        return Err(Exit::invalid_input(format!("invalid txn compare request: {text}")));
+        return Err(CommandError::invalid_input(format!("invalid txn compare request: {text}")));
     }
-    let invalid = |_: String| Exit::invalid_input(format!("invalid txn request: {text}"));
+    let invalid = |_: String| CommandError::invalid_input(format!("invalid txn request: {text}"));
     let mut parser = Parser::default();
     let args = &words[1..];
     let request = match &*words[0] {
@@ -91,8 +92,9 @@ fn operation(text: &str) -> Result<RequestOp, Exit> {
 }
 
 /// Parses a comparison such as `mod("a") = "2"`.
-fn compare(text: &str) -> Result<Compare, Exit> {
-    let malformed = |why: &str| Exit::invalid_input(format!("malformed comparison: {text}{why}"));
+fn compare(text: &str) -> Result<Compare, CommandError> {
+    let malformed =
+        |why: &str| CommandError::invalid_input(format!("malformed comparison: {text}{why}"));
     let (target, rest) = text.split_once('(').ok_or_else(|| malformed(""))?;
     // Keep the parts that parse, because etcdctl's error message quotes them.
     let mut key = String::new();
@@ -121,8 +123,9 @@ fn compare(text: &str) -> Result<Compare, Exit> {
         _ => return Err(malformed(&format!(" (unknown operator {operator})"))),
     };
     let number = |base| {
-        integer(&value, base, "ParseInt")
-            .map_err(|_| Exit::invalid_input(format!("invalid txn compare request: {text}")))
+        integer(&value, base, "ParseInt").map_err(|_| {
+            CommandError::invalid_input(format!("invalid txn compare request: {text}"))
+        })
     };
     let (target, target_union) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
@@ -166,7 +169,7 @@ mod tests {
             (r#"age("a") = "1""#, r#"malformed comparison: age("a") = "1" (unknown target age)"#),
             (r#"mod("a") = "x""#, r#"invalid txn compare request: mod("a") = "x""#),
         ] {
-            assert_eq!(compare(text).unwrap_err(), Exit::invalid_input(why));
+            assert_eq!(compare(text).unwrap_err(), CommandError::invalid_input(why));
         }
     }
 
@@ -180,11 +183,11 @@ mod tests {
         assert_eq!((&*range.key, &*range.range_end, range.limit), (&b"a/"[..], &b"a0"[..], 2));
         assert_eq!(
             operation("nonsense a").unwrap_err(),
-            Exit::invalid_input("invalid txn request: nonsense a")
+            CommandError::invalid_input("invalid txn request: nonsense a")
         );
         assert_eq!(
             operation("put").unwrap_err(),
-            Exit::invalid_input("invalid txn compare request: put")
+            CommandError::invalid_input("invalid txn compare request: put")
         );
     }
 }

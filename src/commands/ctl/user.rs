@@ -7,13 +7,13 @@ use bramble_core::pb::etcdserverpb::{
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-use super::Exit;
 use crate::frontend::command::{Run, group};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::{Acknowledged, RoleDetails, UserDetails};
 use crate::frontend::password;
 use crate::frontend::session::{Session, call_and_show};
 use crate::frontend::values::{name_argument, require_no_args};
+use crate::terminal::{CommandError, misuse};
 
 group! {
     /// Manage users, their passwords and their roles
@@ -48,12 +48,12 @@ struct AddArgs {
 }
 
 impl Run for AddArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let argument = name_argument(&self.args, "user", "add")?;
         let no_password = self.no_password;
         let (name, password) = match (self.new_user_password.as_str(), argument.split_once(':')) {
             _ if no_password => (argument, String::new()),
-            ("", Some(("", _))) => return Err(Exit::bad_args("empty user name is not allowed")),
+            ("", Some(("", _))) => return Err(misuse("empty user name is not allowed")),
             ("", Some((name, password))) => (name, password.to_owned()),
             ("", None) => (argument, password::choose(argument, self.interactive)?),
             (password, _) => (argument, password.to_owned()),
@@ -79,7 +79,7 @@ struct DeleteArgs {
 }
 
 impl Run for DeleteArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let name = name_argument(&self.args, "user", "delete")?;
         let mut session = Session::open(line)?;
         let response = session.call(&AuthUserDeleteRequest { name: name.into() })?;
@@ -99,7 +99,7 @@ struct GetArgs {
 }
 
 impl Run for GetArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let name = name_argument(&self.args, "user", "get")?;
         let mut session = Session::open(line)?;
         let response = session.call(&AuthUserGetRequest { name: name.into() })?;
@@ -125,7 +125,7 @@ struct ListArgs {
 }
 
 impl Run for ListArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         require_no_args(&self.args, "user list command requires no arguments")?;
         call_and_show(line, &AuthUserListRequest {})
     }
@@ -144,7 +144,7 @@ struct PasswdArgs {
 }
 
 impl Run for PasswdArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let name = name_argument(&self.args, "user", "passwd")?;
         let password = password::choose(name, self.interactive)?;
         let mut session = Session::open(line)?;
@@ -166,9 +166,9 @@ struct GrantRoleArgs {
 }
 
 impl Run for GrantRoleArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [user, role] = &self.args[..] else {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "user grant command requires user name and role name as its argument",
             ));
         };
@@ -191,9 +191,9 @@ struct RevokeRoleArgs {
 }
 
 impl Run for RevokeRoleArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [user, role] = &self.args[..] else {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "user revoke-role requires user name and role name as its argument",
             ));
         };

@@ -16,14 +16,13 @@ use bramble_core::pending_file::{PendingFile, parent};
 use bramble_core::plural::counted;
 use bramble_core::server::offline::{Salvage, Verified};
 
-use super::Exit;
 use super::snapshot::encoding_for;
 use super::stopped::{open_member, suggest_salvage};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
-use crate::terminal::print_lines;
 use crate::terminal::progress::with_progress;
+use crate::terminal::{CommandError, failure, misuse, print_lines};
 
 /// Check a stopped member's data directory, or salvage a corrupt one.
 #[derive(ArgsInfo, FromArgs)]
@@ -55,9 +54,9 @@ pub struct Verify {
 }
 
 impl Run for Verify {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         if !self.unexpected.is_empty() {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "verify takes no arguments: name the directory with --data-dir. To check a backup, run `bramble snapshot status FILE`",
             ));
         }
@@ -66,10 +65,10 @@ impl Run for Verify {
             return salvage(&self, &lossless::path(path));
         }
         if self.allow_gaps {
-            return Err(Exit::bad_args("--allow-gaps requires --salvage"));
+            return Err(misuse("--allow-gaps requires --salvage"));
         }
         if !self.recipient.is_empty() {
-            return Err(Exit::bad_args("--recipient requires --salvage"));
+            return Err(misuse("--recipient requires --salvage"));
         }
         let mut member = open_member(&self.data_dir, &self.wal_dir, &std::env::temp_dir())?;
         report(&member.verify().map_err(suggest_salvage)?);
@@ -90,17 +89,13 @@ fn report(verified: &Verified) {
     print_lines("Note: ", notes);
 }
 
-fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
+fn salvage(args: &Verify, path: &Path) -> Result<(), CommandError> {
     // An existing file could be the only good backup.
     if path.exists() {
-        return Err(Exit::error(format!(
-            "{path:?} exists, and --salvage does not overwrite files"
-        )));
+        return Err(failure(format!("{path:?} exists, and --salvage does not overwrite files")));
     }
     if path == Path::new(backup::STANDARD_STREAM) {
-        return Err(Exit::bad_args(
-            "--salvage needs a file, because the report goes to standard output",
-        ));
+        return Err(misuse("--salvage needs a file, because the report goes to standard output"));
     }
     let encoding = encoding_for(path, &args.recipient, &[])?;
     let mut member = open_member(&args.data_dir, &args.wal_dir, parent(path))?;

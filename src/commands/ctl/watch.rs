@@ -12,7 +12,6 @@ use bramble_core::pb::etcdserverpb::WatchCreateRequest;
 use futures_lite::future;
 use smol::channel::{self, Receiver};
 
-use super::Exit;
 use super::tokenize::split;
 use crate::client::block_on;
 use crate::frontend::command::Run;
@@ -21,6 +20,7 @@ use crate::frontend::prefix::prefix_range;
 use crate::frontend::session::Session;
 use crate::frontend::syntax::Parser;
 use crate::frontend::watch_stream::{Notification, WatchStream, reason};
+use crate::terminal::{CommandError, failure, misuse};
 
 /// The key to watch, instead of an argument.
 const KEY_VARIABLE: &str = "ETCDCTL_WATCH_KEY";
@@ -60,24 +60,24 @@ pub struct WatchArgs {
 }
 
 impl Run for WatchArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let key = line.variable(KEY_VARIABLE);
         let end = line.variable(END_VARIABLE);
         if key.is_empty() && !end.is_empty() {
             let why = format!("{KEY_VARIABLE} is empty but got {END_VARIABLE}={}", quote(end));
-            return Err(Exit::bad_args(why));
+            return Err(misuse(why));
         }
         if self.interactive {
             return interactive(line);
         }
-        let request = watch_request(&self, line.before_dashes, line).map_err(Exit::bad_args)?;
+        let request = watch_request(&self, line.before_dashes, line).map_err(misuse)?;
         let mut watches = Watches::open(line)?;
         watches.add(request)?;
         while !watches.events.is_empty() {
             let notification = block_on(watches.events.next(&mut watches.session.client))?;
             watches.show(&notification)?;
         }
-        Err(Exit::interrupted("watch is canceled by the server"))
+        Err(CommandError::interrupted("watch is canceled by the server"))
     }
 }
 
@@ -128,7 +128,7 @@ enum Next {
     Notification(Notification),
 }
 
-fn interactive(line: &CommandLine) -> Result<(), Exit> {
+fn interactive(line: &CommandLine) -> Result<(), CommandError> {
     let mut watches = Watches::open(line)?;
     let lines = stdin();
     loop {
@@ -145,7 +145,7 @@ fn interactive(line: &CommandLine) -> Result<(), Exit> {
             Next::Notification(notification) => watches.show(&notification)?,
             Next::Typed(Some(text)) => watches.execute(&text, line)?,
             Next::Typed(None) => {
-                return Err(Exit::invalid_input("error reading watch request line: EOF"));
+                return Err(CommandError::invalid_input("error reading watch request line: EOF"));
             }
         }
     }
@@ -165,7 +165,7 @@ fn stdin() -> Receiver<String> {
 }
 
 impl Watches {
-    fn open(line: &CommandLine) -> Result<Watches, Exit> {
+    fn open(line: &CommandLine) -> Result<Watches, CommandError> {
         Ok(Watches {
             session: Session::open(line)?,
             events: WatchStream::default(),
@@ -173,14 +173,17 @@ impl Watches {
         })
     }
 
-    fn add(&mut self, (create, command): (WatchCreateRequest, Vec<String>)) -> Result<(), Exit> {
+    fn add(
+        &mut self,
+        (create, command): (WatchCreateRequest, Vec<String>),
+    ) -> Result<(), CommandError> {
         self.events.add(&mut self.session.client, create)?;
         self.commands.push(command);
         Ok(())
     }
 
     /// Prints a notification once for each watch that it applies to, and runs that watch's command.
-    fn show(&mut self, notification: &Notification) -> Result<(), Exit> {
+    fn show(&mut self, notification: &Notification) -> Result<(), CommandError> {
         for watch in &notification.watches {
             if notification.response.canceled {
                 eprintln_lossy!("watch was canceled ({})", reason(&notification.response));
@@ -197,8 +200,8 @@ impl Watches {
     }
 
     /// Executes one line of interactive input.
-    fn execute(&mut self, text: &str, line: &CommandLine) -> Result<(), Exit> {
-        let words = split(text).map_err(Exit::invalid_input)?;
+    fn execute(&mut self, text: &str, line: &CommandLine) -> Result<(), CommandError> {
+        let words = split(text).map_err(CommandError::invalid_input)?;
         match words.first().map(String::as_str) {
             None => eprintln_lossy!("Invalid command: {text} (watch and progress supported)"),
             Some("progress") => self.events.request_progress(&mut self.session.client)?,
@@ -207,10 +210,8 @@ impl Watches {
             }
             Some("watch") => {
                 let mut parser = Parser::default();
-                let watch = parser.parse(&words[1..]).map_err(Exit::bad_args)?;
-                self.add(
-                    watch_request(&watch, parser.before_dashes, line).map_err(Exit::bad_args)?,
-                )?;
+                let watch = parser.parse(&words[1..]).map_err(misuse)?;
+                self.add(watch_request(&watch, parser.before_dashes, line).map_err(misuse)?)?;
             }
             Some(_) => eprintln_lossy!("Invalid command {text} (only support watch)"),
         }
@@ -223,7 +224,7 @@ pub fn ended(status: ExitStatus) -> String {
     status.to_string().replace("exit status: ", "exit status ")
 }
 
-fn run_for_each(command: &[String], notification: &Notification) -> Result<(), Exit> {
+fn run_for_each(command: &[String], notification: &Notification) -> Result<(), CommandError> {
     for event in &notification.response.events {
         let kv = event.kv.clone().unwrap_or_default();
         let status = Command::new(lossless::os_string(&command[0]))
@@ -240,7 +241,7 @@ fn run_for_each(command: &[String], notification: &Notification) -> Result<(), E
         };
         let words: Vec<String> = command.iter().map(|word| quote(word)).collect();
         eprintln_lossy!("command [{}] error ({error})", words.join(" "));
-        return Err(Exit::error(""));
+        return Err(failure(""));
     }
     Ok(())
 }

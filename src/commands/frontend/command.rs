@@ -7,12 +7,12 @@
 use argh::{ArgsInfo, FromArgs};
 
 use super::flags::CommandLine;
-use crate::terminal::Exit;
+use crate::terminal::CommandError;
 
 /// The parsed arguments of a command.
 pub trait Run: ArgsInfo + FromArgs {
     /// Runs the command.
-    fn run(self, line: &CommandLine) -> Result<(), Exit>;
+    fn run(self, line: &CommandLine) -> Result<(), CommandError>;
 }
 
 /// Declares a command that only selects one of its subcommands, each of which implements [`Run`].
@@ -32,7 +32,7 @@ macro_rules! group {
         }
 
         impl Run for $name {
-            fn run(self, line: &CommandLine) -> Result<(), Exit> {
+            fn run(self, line: &CommandLine) -> Result<(), CommandError> {
                 match self.command {
                     $(Subcommand::$variant(command) => command.run(line)),+
                 }

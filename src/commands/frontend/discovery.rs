@@ -10,11 +10,11 @@ use bramble_core::net::resolver::LookupError;
 use bramble_core::net::resolver::srv::{self, Service, Target};
 
 use super::flags::CommandLine;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
 /// The endpoints of a command. As in etcdctl, the records take precedence over `--endpoints`, which
 /// applies if `--insecure-discovery=false` rejects all of them.
-pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
+pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, CommandError> {
     let flags = &line.flags;
     let Some(domain) = flags.discovery_domain() else { return Ok(flags.endpoint_list()) };
     let is_strict = !flags.insecure_discovery;
@@ -26,7 +26,7 @@ pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
             && !flags.skips_verification()
         {
             srv::check_within(&targets, domain)
-                .map_err(|why| Exit::error(format!("{why}: set --cacert")))?;
+                .map_err(|why| failure(format!("{why}: set --cacert")))?;
         }
         for url in targets.iter().map(|target| service.url(target)) {
             if is_strict && !service.is_tls {
@@ -40,7 +40,7 @@ pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
 }
 
 /// The records of each scheme that has some. Fails if neither has.
-fn lookup(domain: &str, suffix: &str) -> Result<Vec<(Service, Vec<Target>)>, Exit> {
+fn lookup(domain: &str, suffix: &str) -> Result<Vec<(Service, Vec<Target>)>, CommandError> {
     let mut found = Vec::new();
     let mut errors = Vec::new();
     for service in Service::both("etcd-client", suffix, domain) {
@@ -54,7 +54,7 @@ fn lookup(domain: &str, suffix: &str) -> Result<Vec<(Service, Vec<Target>)>, Exi
     }
     if found.is_empty() {
         let errors = errors.join(" and ");
-        return Err(Exit::error(format!(
+        return Err(failure(format!(
             "dns lookup errors: {errors}: use --endpoints instead of --discovery-srv"
         )));
     }

@@ -7,7 +7,7 @@ use bramble_core::{escape, json};
 use serde::Serialize;
 
 use super::flags::CommandLine;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
 /// The size of the output buffer, which is that of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -24,23 +24,25 @@ pub enum Format {
 
 impl Format {
     /// The format that `--write-out` selects.
-    pub fn requested(line: &CommandLine) -> Result<Format, Exit> {
+    pub fn requested(line: &CommandLine) -> Result<Format, CommandError> {
         let all = [Format::Simple, Format::Fields, Format::Json, Format::Protobuf, Format::Table];
         let named = all.into_iter().find(|format| format.name() == line.flags.write_out);
-        named.ok_or_else(|| Exit::bad_feature("unsupported output format"))
+        named.ok_or_else(|| CommandError::bad_feature("unsupported output format"))
     }
 
     /// Fails unless `--write-out` selects `simple`, the only format of `command`.
-    pub fn require_simple(line: &CommandLine, command: &str) -> Result<(), Exit> {
+    pub fn require_simple(line: &CommandLine, command: &str) -> Result<(), CommandError> {
         match Format::requested(line)? {
             Format::Simple => Ok(()),
-            _ => Err(Exit::bad_feature(format!("{command} supports only --write-out=simple"))),
+            _ => Err(CommandError::bad_feature(format!(
+                "{command} supports only --write-out=simple"
+            ))),
         }
     }
 
     /// The error of a command that lacks this format.
-    pub fn unsupported(self) -> Exit {
-        Exit::bad_feature(format!("{} not supported as output format", self.name()))
+    pub fn unsupported(self) -> CommandError {
+        CommandError::bad_feature(format!("{} not supported as output format", self.name()))
     }
 
     /// The format's name in `--write-out`.
@@ -70,7 +72,7 @@ pub struct Output {
 
 impl Output {
     /// Creates the output that the global flags ask for.
-    pub fn new(line: &CommandLine) -> Result<Output, Exit> {
+    pub fn new(line: &CommandLine) -> Result<Output, CommandError> {
         let format = Format::requested(line)?;
         Ok(Output {
             stdout: BufWriter::with_capacity(BUFFER_BYTES, io::stdout()),
@@ -119,15 +121,15 @@ impl Output {
     }
 
     /// Flushes the buffer and reports the first write error.
-    pub fn flush(&mut self) -> Result<(), Exit> {
+    pub fn flush(&mut self) -> Result<(), CommandError> {
         let flushed = self.stdout.flush();
         match self.write_error.take().or(flushed.err()) {
             None => Ok(()),
             // The reader closed the pipe. Shells expect the exit code of SIGPIPE, and no message.
             Some(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                Err(Exit { code: 141, text: String::new() })
+                Err(CommandError::new(141, ""))
             }
-            Some(error) => Err(Exit::error(format!("cannot write to stdout: {error}"))),
+            Some(error) => Err(failure(format!("cannot write to stdout: {error}"))),
         }
     }
 }

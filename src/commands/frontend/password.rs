@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write, stdin, stdout};
 
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, misuse};
 
 /// Prints `prompt` and reads one line. Like etcdctl, it drops the surrounding white space.
 pub fn ask(prompt: &str) -> Result<String, String> {
@@ -32,22 +32,21 @@ fn read_line() -> io::Result<String> {
 
 /// Reads a new password for `user`: twice with a prompt if `is_interactive`, and otherwise as the
 /// first word on stdin.
-pub fn choose(user: &str, is_interactive: bool) -> Result<String, Exit> {
+pub fn choose(user: &str, is_interactive: bool) -> Result<String, CommandError> {
     if !is_interactive {
         let line = read_line().map_err(|error| {
-            Exit::invalid_input(format!("cannot read the password from stdin: {error}"))
+            CommandError::invalid_input(format!("cannot read the password from stdin: {error}"))
         })?;
         return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
     }
-    let password = ask(&format!("Password of {user}: ")).map_err(Exit::bad_args)?;
+    let password = ask(&format!("Password of {user}: ")).map_err(misuse)?;
     if password.is_empty() {
-        return Err(Exit::bad_args("empty password"));
+        return Err(misuse("empty password"));
     }
     if password
-        != ask(&format!("Type password of {user} again for confirmation: "))
-            .map_err(Exit::bad_args)?
+        != ask(&format!("Type password of {user} again for confirmation: ")).map_err(misuse)?
     {
-        return Err(Exit::bad_args("given passwords are different"));
+        return Err(misuse("given passwords are different"));
     }
     Ok(password)
 }

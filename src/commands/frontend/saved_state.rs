@@ -16,7 +16,7 @@ use crate::board::model::backups::readable_destination;
 use crate::board::model::board::Board;
 use crate::board::operation::check_target;
 use crate::terminal::progress::with_progress;
-use crate::terminal::{Exit, wrap_for};
+use crate::terminal::{CommandError, misuse, wrap_for};
 
 /// A saved state that has been named, but not read.
 pub struct Named {
@@ -33,13 +33,13 @@ impl Named {
         place: Option<&str>,
         selection: Selection,
         line: &CommandLine,
-    ) -> Result<Named, Exit> {
+    ) -> Result<Named, CommandError> {
         let (source, requester) = match place {
             Some(place) => (Source::resolve(place, &variables())?, Requester::default()),
             None => service_backups(line)
                 .map(|(destination, requester)| (Source::Scheduled(destination), requester))?,
         };
-        source.check(&selection).map_err(Exit::bad_args)?;
+        source.check(&selection).map_err(misuse)?;
         Ok(Named {
             source,
             selection,
@@ -54,7 +54,7 @@ impl Named {
         args: &[String],
         selection: Selection,
         line: &CommandLine,
-    ) -> Result<Named, Exit> {
+    ) -> Result<Named, CommandError> {
         let usage = format!("snapshot {command} requires exactly one argument");
         match args {
             [place] => Named::new(Some(place), selection, line),
@@ -62,9 +62,9 @@ impl Named {
             // a store.
             [] if selection != Selection::default() || command != "restore" => {
                 Named::new(None, selection, line)
-                    .map_err(|exit| Exit::bad_args(format!("{usage}: {}", exit.text)))
+                    .map_err(|exit| misuse(format!("{usage}: {}", exit)))
             }
-            _ => Err(Exit::bad_args(usage)),
+            _ => Err(misuse(usage)),
         }
     }
 
@@ -119,7 +119,7 @@ impl Named {
         &self,
         identities: &Identities,
         read: impl FnOnce(Backup, Progress<'_>) -> Result<T, Fault>,
-    ) -> Result<T, Exit> {
+    ) -> Result<T, CommandError> {
         let result = self
             .open(self.options(identities))
             .and_then(|backup| with_progress(|progress| read(backup, progress)));
@@ -130,7 +130,7 @@ impl Named {
 }
 
 /// Parses a directory or URL. The default is the destination of this board's service.
-pub fn destination(place: Option<&str>, line: &CommandLine) -> Result<Destination, Exit> {
+pub fn destination(place: Option<&str>, line: &CommandLine) -> Result<Destination, CommandError> {
     match place {
         Some(place) => Ok(Destination::parse(place, &variables())?.or_nested()?),
         None => Ok(service_backups(line)?.0),
@@ -138,7 +138,7 @@ pub fn destination(place: Option<&str>, line: &CommandLine) -> Result<Destinatio
 }
 
 /// Reads the files that the values of `--identity` name.
-pub fn read_identities(files: &[String]) -> Result<Identities, Exit> {
+pub fn read_identities(files: &[String]) -> Result<Identities, CommandError> {
     let paths: Vec<PathBuf> = files.iter().map(|file| lossless::path(file)).collect();
     Ok(Identities::read(&paths)?)
 }
@@ -153,12 +153,10 @@ pub fn print_warnings(warnings: &[String]) {
     }
 }
 
-fn service_backups(line: &CommandLine) -> Result<(Destination, Requester), Exit> {
+fn service_backups(line: &CommandLine) -> Result<(Destination, Requester), CommandError> {
     check_target(&given_endpoints(line))?;
     let unknown = |why: &str| {
-        Exit::bad_args(format!(
-            "cannot find this board's backups ({why}). Name their directory or URL"
-        ))
+        misuse(format!("cannot find this board's backups ({why}). Name their directory or URL"))
     };
     if !rustix::process::geteuid().is_root() {
         return Err(unknown("that needs sudo"));

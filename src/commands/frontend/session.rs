@@ -26,7 +26,7 @@ use super::values::{require_utf8, split_lists};
 use super::{discovery, password};
 use crate::board::operation::Invocation;
 use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
-use crate::terminal::{Consent, Exit};
+use crate::terminal::{CommandError, Consent, failure, misuse};
 
 /// The certificates of kubeadm's stacked etcd, on the node and in the pod.
 pub(crate) const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
@@ -47,7 +47,7 @@ pub struct Session {
 
 impl Session {
     /// Creates a session from the global flags, and logs in if they name a user.
-    pub fn open(line: &CommandLine) -> Result<Session, Exit> {
+    pub fn open(line: &CommandLine) -> Result<Session, CommandError> {
         check_key_is_readable(line)?;
         let mut session = Session::new(line)?;
         log_in(&mut session.client, session.timeout)?;
@@ -55,7 +55,7 @@ impl Session {
     }
 
     /// Creates a session from the global flags without connecting.
-    pub fn new(line: &CommandLine) -> Result<Session, Exit> {
+    pub fn new(line: &CommandLine) -> Result<Session, CommandError> {
         Ok(Session {
             out: Output::new(line)?,
             client: Client::new(options(line)?),
@@ -76,7 +76,7 @@ impl Session {
     }
 
     /// Sends a request and waits up to `--command-timeout` for the response.
-    pub fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
+    pub fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, CommandError> {
         Ok(self.try_call(request)?)
     }
 
@@ -96,25 +96,26 @@ impl Session {
     }
 
     /// Sends a request and waits indefinitely for the response.
-    pub fn call_without_timeout<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
+    pub fn call_without_timeout<R: Unary>(
+        &mut self,
+        request: &R,
+    ) -> Result<R::Reply, CommandError> {
         Ok(self.client.call_blocking(request, None)?)
     }
 
     /// Prints a response in the session's format and flushes it.
-    pub fn show(&mut self, response: &dyn Printable) -> Result<(), Exit> {
+    pub fn show(&mut self, response: &dyn Printable) -> Result<(), CommandError> {
         show(response, &mut self.out)
     }
 }
 
 /// Fails with one line if the client's key is one of this machine's own, which only root can read.
-pub(crate) fn check_key_is_readable(line: &CommandLine) -> Result<(), Exit> {
+pub(crate) fn check_key_is_readable(line: &CommandLine) -> Result<(), CommandError> {
     let key = line.flags.key.as_deref().unwrap_or_default();
     let is_denied =
         || File::open(key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if (is_board_certificate(key) || key.starts_with(KUBEADM_PKI)) && is_denied() {
-        return Err(Exit::bad_args(
-            "only root can use this board's store: run the command with sudo",
-        ));
+        return Err(misuse("only root can use this board's store: run the command with sudo"));
     }
     Ok(())
 }
@@ -123,7 +124,7 @@ pub(crate) fn check_key_is_readable(line: &CommandLine) -> Result<(), Exit> {
 pub fn call_and_show<R: Unary<Reply: Printable>>(
     line: &CommandLine,
     request: &R,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     let mut session = Session::open(line)?;
     let response = session.call(request)?;
     session.show(&response)
@@ -131,16 +132,17 @@ pub fn call_and_show<R: Unary<Reply: Printable>>(
 
 /// Logs in within `timeout`, if the client has a user name and a password. As in etcdctl, a failure
 /// has the exit code of a connection error, whatever the command.
-pub fn log_in(client: &mut Client, timeout: Duration) -> Result<(), Exit> {
+pub fn log_in(client: &mut Client, timeout: Duration) -> Result<(), CommandError> {
     if matches!(client.options().credentials, Credentials::User(..)) {
-        block_on(client.connection(Some(Instant::now() + timeout)))
-            .map_err(|failure| Exit::bad_connection(Exit::from(failure).text))?;
+        block_on(client.connection(Some(Instant::now() + timeout))).map_err(|failure| {
+            CommandError::bad_connection(CommandError::from(failure).to_string())
+        })?;
     }
     Ok(())
 }
 
 /// Prints a response in the format of `out`, and flushes it.
-pub fn show(response: &dyn Printable, out: &mut Output) -> Result<(), Exit> {
+pub fn show(response: &dyn Printable, out: &mut Output) -> Result<(), CommandError> {
     let format = out.format;
     let unsupported = || format.unsupported();
     match format {
@@ -163,7 +165,7 @@ pub(crate) fn invocation(
     name: &str,
     line: &CommandLine,
     consent: Consent,
-) -> Result<Invocation, Exit> {
+) -> Result<Invocation, CommandError> {
     Format::require_simple(line, name)?;
     Ok(Invocation { consent, endpoints: given_endpoints(line) })
 }
@@ -173,12 +175,13 @@ pub(crate) fn given_endpoints(line: &CommandLine) -> Vec<String> {
     split_lists(&line.flags.endpoints)
 }
 
-fn options(line: &CommandLine) -> Result<Options, Exit> {
+fn options(line: &CommandLine) -> Result<Options, CommandError> {
     let flags = &line.flags;
     let size = |name: &str, value: i64, default: usize| match value {
         0 => Ok(default),
-        bytes => usize::try_from(bytes)
-            .map_err(|_| Exit::bad_args(format!("--{name} is out of range: {bytes}"))),
+        bytes => {
+            usize::try_from(bytes).map_err(|_| misuse(format!("--{name} is out of range: {bytes}")))
+        }
     };
     Ok(Options {
         endpoints: discovery::endpoints(line)?.iter().map(|text| Endpoint::parse(text)).collect(),
@@ -209,19 +212,15 @@ pub fn tls(
     cacert: Option<&str>,
     cert: Option<&str>,
     key: Option<&str>,
-) -> Result<Tls, Exit> {
+) -> Result<Tls, CommandError> {
     let file = |name: &str, value: Option<&str>| match value {
-        Some("") => {
-            Err(Exit::bad_args(format!("empty string is passed to --{prefix}{name} option")))
-        }
+        Some("") => Err(misuse(format!("empty string is passed to --{prefix}{name} option"))),
         path => Ok(path.map(lossless::path)),
     };
     let client_cert_file = file("cert", cert)?;
     let client_key_file = file("key", key)?;
     if client_cert_file.is_some() != client_key_file.is_some() {
-        return Err(Exit::bad_args(format!(
-            "--{prefix}cert and --{prefix}key must be set together"
-        )));
+        return Err(misuse(format!("--{prefix}cert and --{prefix}key must be set together")));
     }
     // `auto_tls` disables verification, because such servers have self-signed certificates.
     let auto_tls = line.flags.skips_verification();
@@ -237,7 +236,7 @@ pub fn tls(
 }
 
 /// Builds the credentials. A token takes precedence over a user name.
-pub fn credentials(token: &str, user: &str, password: &str) -> Result<Credentials, Exit> {
+pub fn credentials(token: &str, user: &str, password: &str) -> Result<Credentials, CommandError> {
     if !token.is_empty() {
         require_utf8(token, "the token")?;
         return Ok(Credentials::Token(token.to_owned()));
@@ -247,12 +246,12 @@ pub fn credentials(token: &str, user: &str, password: &str) -> Result<Credential
 
 /// Builds the credentials from the values of a user flag and a password flag. If neither holds a
 /// password, it asks for one with `prompt`.
-pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, Exit> {
+pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, CommandError> {
     let (name, password) = match user.split_once(':') {
         _ if user.is_empty() => return Ok(Credentials::None),
         _ if !password.is_empty() => (user, password.to_owned()),
         Some((name, password)) => (name, password.to_owned()),
-        None => (user, password::ask(prompt).map_err(Exit::error)?),
+        None => (user, password::ask(prompt).map_err(failure)?),
     };
     require_utf8(name, "the user name")?;
     require_utf8(&password, "the password")?;

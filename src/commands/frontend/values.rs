@@ -5,17 +5,21 @@ use std::time::Duration;
 use bramble_core::config::lossless;
 use bramble_core::go::{parse_duration, quote};
 
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure, misuse};
 
 /// Fails with `error` if there are positional arguments.
-pub fn require_no_args(args: &[String], error: &str) -> Result<(), Exit> {
-    if args.is_empty() { Ok(()) } else { Err(Exit::bad_args(error)) }
+pub fn require_no_args(args: &[String], error: &str) -> Result<(), CommandError> {
+    if args.is_empty() { Ok(()) } else { Err(misuse(error)) }
 }
 
 /// The argument of the subcommand `command` of `user` or `role`, which is a name of that `kind`.
-pub fn name_argument<'a>(args: &'a [String], kind: &str, command: &str) -> Result<&'a str, Exit> {
+pub fn name_argument<'a>(
+    args: &'a [String],
+    kind: &str,
+    command: &str,
+) -> Result<&'a str, CommandError> {
     let [name] = args else {
-        return Err(Exit::bad_args(format!(
+        return Err(misuse(format!(
             "{kind} {command} command requires {kind} name as its argument"
         )));
     };
@@ -43,11 +47,11 @@ fn split_list(list: &str) -> impl Iterator<Item = &str> {
 
 /// Rejects an argument that is not UTF-8, for a name or password that the protocol sends as a
 /// string.
-pub fn require_utf8(text: &str, what: &str) -> Result<(), Exit> {
+pub fn require_utf8(text: &str, what: &str) -> Result<(), CommandError> {
     if lossless::is_utf8(text) {
         Ok(())
     } else {
-        Err(Exit::error(format!("{what} contains invalid UTF-8")))
+        Err(failure(format!("{what} contains invalid UTF-8")))
     }
 }
 
@@ -70,15 +74,15 @@ pub fn integer<T: TryFrom<i128>>(text: &str, base: u32, function: &str) -> Resul
 }
 
 /// Parses a hexadecimal lease id. `suffix` completes etcdctl's error text, which varies by command.
-pub fn lease_id(text: &str, suffix: &str) -> Result<i64, Exit> {
+pub fn lease_id(text: &str, suffix: &str) -> Result<i64, CommandError> {
     integer(text, 16, "ParseInt")
-        .map_err(|why| Exit::bad_args(format!("bad lease ID{suffix} ({why}), expecting ID in Hex")))
+        .map_err(|why| misuse(format!("bad lease ID{suffix} ({why}), expecting ID in Hex")))
 }
 
 /// Parses a hexadecimal member id.
-pub fn member_id(text: &str) -> Result<u64, Exit> {
+pub fn member_id(text: &str) -> Result<u64, CommandError> {
     integer(text, 16, "ParseUint")
-        .map_err(|why| Exit::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex")))
+        .map_err(|why| misuse(format!("bad member ID arg ({why}), expecting ID in Hex")))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::names::Name;
 use super::replay::Until;
 use super::source::{KeySource, Keys, Stored, Write, index, scan};
 use crate::frontend::spool::Sorter;
-use crate::terminal::Exit;
+use crate::terminal::CommandError;
 
 /// The objects that have changed, in name order.
 pub(super) type Changes<'a> = Box<dyn Iterator<Item = (Name, ObjectChange)> + 'a>;
@@ -138,7 +138,7 @@ pub(super) fn sum_writes<'a>(
     from: i64,
     to: i64,
     with_values: bool,
-) -> Result<Changes<'a>, Exit> {
+) -> Result<Changes<'a>, CommandError> {
     if from >= to {
         return Ok(Box::new(std::iter::empty()));
     }
@@ -191,7 +191,7 @@ fn sum_history(entries: &mut dyn Iterator<Item = Entry>, oldest: i64, last: i64)
 pub(super) fn compare_states<'a>(
     sides: [(&mut KeySource, i64); 2],
     view: &'a View,
-) -> Result<Changes<'a>, Exit> {
+) -> Result<Changes<'a>, CommandError> {
     let (is_backup_old, backup, backup_revision, (other, revision)) = match sides {
         [(KeySource::Backup(backup), revision), other] => (true, backup, revision, other),
         [other, (KeySource::Backup(backup), revision)] => (false, backup, revision, other),

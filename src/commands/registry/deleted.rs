@@ -16,13 +16,13 @@ use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::Output;
 use crate::frontend::saved_state::print_warnings;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure, misuse};
 
-pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
+pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), CommandError> {
     let mut out = Output::new(line)?;
     let view = args.view();
     if view.selection.at.is_some() {
-        return Err(Exit::bad_args("registry deleted takes --since instead of --at"));
+        return Err(misuse("registry deleted takes --since instead of --at"));
     }
     view.locate_keys(line);
     view.locate_carried_keys(line);
@@ -74,7 +74,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     }
     listing.show(&mut out)?;
     unreadable.map_or(Ok(()), |problem| {
-        Err(Exit::error(format!(
+        Err(failure(format!(
             "{problem}, so its deletion may have begun before the listed revision. Run this with sudo beside an API server"
         )))
     })

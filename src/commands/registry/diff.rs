@@ -16,10 +16,10 @@ use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::{Named, print_warnings};
-use crate::terminal::Exit;
+use crate::terminal::CommandError;
 
 /// `registry diff FROM [TO]`: shows the changes after `FROM`, up to and including `TO`.
-pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
+pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), CommandError> {
     let mut out = Output::new(line)?;
     let view = args.view();
     view.locate_keys(line);
@@ -69,7 +69,7 @@ fn open(
     need: Need,
     view: &View,
     line: &CommandLine,
-) -> Result<(KeySource, i64), Exit> {
+) -> Result<(KeySource, i64), CommandError> {
     Ok(match point {
         Some(Point::Backup(place)) => {
             (KeySource::of_backup(&Named::new(Some(place), Selection::default(), line)?, view)?, 0)
@@ -85,7 +85,7 @@ fn open(
             if is_missing {
                 match past::open(view, At::Revision(revision), line) {
                     Ok(saved) => return Ok((saved, 0)),
-                    Err(exit) => print_warnings(&[exit.text]),
+                    Err(exit) => print_warnings(&[exit.to_string()]),
                 }
             }
             (source, revision)
@@ -94,7 +94,7 @@ fn open(
     })
 }
 
-fn print_summary(changes: Changes<'_>, out: &mut Output) -> Result<(), Exit> {
+fn print_summary(changes: Changes<'_>, out: &mut Output) -> Result<(), CommandError> {
     let mut listing = Listing::new(&["change", "name", "writes", "bytes"]);
     for (name, change) in changes {
         listing.push(vec![
@@ -114,7 +114,7 @@ fn print_values(
     mut new: Option<KeySource>,
     view: &View,
     out: &mut Output,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     loop {
         let batch: Vec<_> = changes.by_ref().take(LARGE_VALUE_BATCH).collect();
         if batch.is_empty() {
@@ -135,7 +135,7 @@ fn load_side(
     source: &mut KeySource,
     batch: &[(Name, ObjectChange)],
     side: usize,
-) -> Result<Vec<Option<Bytes>>, Exit> {
+) -> Result<Vec<Option<Bytes>>, CommandError> {
     let handles = batch.iter().map(|(_, change)| change.values[side].as_ref());
     let mut values = source.load(handles.clone().flatten())?.into_iter();
     Ok(handles.map(|handle| handle.and_then(|_| values.next())).collect())
@@ -150,7 +150,7 @@ fn print_difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, out: &
 }
 
 /// `registry watch [RESOURCE]`: prints writes as they happen.
-pub fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
+pub fn watch(args: &Watch, line: &CommandLine) -> Result<(), CommandError> {
     let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;

@@ -14,9 +14,9 @@ use crate::frontend::flags::CommandLine;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
 use crate::frontend::session;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
-pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
+pub fn run(args: &Get, line: &CommandLine) -> Result<(), CommandError> {
     let target = ObjectArgs::parse(&args.object, "get")?;
     let mut out = Output::new(line)?;
     let mut view = args.view();
@@ -26,7 +26,7 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     let kv = &response.kvs[0];
     if let (Some(deleted_at), false) = (deleted_at, args.deleted) {
         let last = kv.mod_revision;
-        return Err(Exit::error(format!(
+        return Err(failure(format!(
             "{key} not found: it was deleted at revision {deleted_at}; add --deleted to read its last retained revision, {last}"
         )));
     }
@@ -36,7 +36,7 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     } else if out.format == Format::Simple {
         print_fields(&found, &contents, &mut out);
     } else if contents.is_hidden {
-        return Err(Exit::error(
+        return Err(failure(
             "this output format would reveal the contents of a Secret: add --show-secrets",
         ));
     } else {
@@ -67,7 +67,7 @@ fn print_manifest(
     found: &FoundObject,
     contents: Contents<'_>,
     out: &mut Output,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     let object =
         if args.export { exported(&found.name, contents)? } else { served(found, contents)? };
     let render = match args.output {
@@ -80,7 +80,7 @@ fn print_manifest(
 
 /// The object as the API server returns it. That does not store the resource version: it is the
 /// key's revision.
-fn served(found: &FoundObject, contents: Contents<'_>) -> Result<Value, Exit> {
+fn served(found: &FoundObject, contents: Contents<'_>) -> Result<Value, CommandError> {
     let mut object = decoded(&found.name, contents)?;
     if let Some(metadata) = object.get_mut("metadata") {
         set(metadata, "resourceVersion", &found.response.kvs[0].mod_revision.to_string());
@@ -89,7 +89,7 @@ fn served(found: &FoundObject, contents: Contents<'_>) -> Result<Value, Exit> {
 }
 
 /// The object as `kubectl apply` accepts it.
-pub fn exported(name: &Name, contents: Contents<'_>) -> Result<Value, Exit> {
+pub fn exported(name: &Name, contents: Contents<'_>) -> Result<Value, CommandError> {
     let is_shown = check_is_shown(&contents);
     let has_schema = is_protobuf(&contents.bytes);
     let mut object = decoded(name, contents)?;
@@ -105,17 +105,15 @@ pub fn exported(name: &Name, contents: Contents<'_>) -> Result<Value, Exit> {
 }
 
 /// Fails for a Secret that may not be exported.
-pub fn check_is_shown(contents: &Contents<'_>) -> Result<(), Exit> {
+pub fn check_is_shown(contents: &Contents<'_>) -> Result<(), CommandError> {
     if contents.is_hidden {
-        Err(Exit::error("an export would reveal the contents of a Secret: add --show-secrets"))
+        Err(failure("an export would reveal the contents of a Secret: add --show-secrets"))
     } else {
         Ok(())
     }
 }
 
 /// The object as it is stored.
-pub fn decoded(name: &Name, contents: Contents<'_>) -> Result<Value, Exit> {
-    contents
-        .into_object()
-        .map_err(|problem| Exit::error(format!("cannot decode {name}: {problem}")))
+pub fn decoded(name: &Name, contents: Contents<'_>) -> Result<Value, CommandError> {
+    contents.into_object().map_err(|problem| failure(format!("cannot decode {name}: {problem}")))
 }

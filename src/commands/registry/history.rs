@@ -17,9 +17,9 @@ use super::source::{KeySource, Keys};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
-pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
+pub fn run(args: &History, line: &CommandLine) -> Result<(), CommandError> {
     let target = ObjectArgs::parse(&args.object, "history")?;
     let rows = Listing::new(&["revision", "change", "detail"]);
     let mut timeline = Timeline { out: Output::new(line)?, events: VecDeque::new(), rows };
@@ -32,7 +32,7 @@ pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
     if let Err(error) = timeline.read_events(&mut source, &view, name, &kind, last) {
         eprintln_lossy!(
             "Warning: cannot read the Events: {}",
-            bramble_core::escape::text(&error.text)
+            bramble_core::escape::text(&error.to_string())
         );
     }
     // This outlives a deletion, so that a new object is compared with the one that it replaces.
@@ -79,7 +79,7 @@ impl Timeline {
         name: &Name,
         kind: &str,
         last: i64,
-    ) -> Result<(), Exit> {
+    ) -> Result<(), CommandError> {
         // An Event is in its object's namespace. That of a cluster-scoped object can be in any.
         let slash = if name.namespace.is_empty() { "" } else { "/" };
         let keys = Keys::under(&format!("{}/events/{}{slash}", view.prefix, name.namespace));
@@ -102,7 +102,7 @@ impl Timeline {
             }
             Ok(())
         })?;
-        unreadable.map_or(Ok(()), |cause| Err(Exit::error(cause.to_string())))
+        unreadable.map_or(Ok(()), |cause| Err(failure(cause.to_string())))
     }
 
     fn add_events_before(&mut self, end: i64) {
@@ -124,7 +124,7 @@ impl Timeline {
         }
     }
 
-    fn finish(mut self) -> Result<(), Exit> {
+    fn finish(mut self) -> Result<(), CommandError> {
         self.add_events_before(i64::MAX);
         match self.out.format {
             Format::Simple => self.out.flush(),

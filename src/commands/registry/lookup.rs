@@ -8,10 +8,14 @@ use super::decode::Undecodable;
 use super::fields::{items, text};
 use super::names::{self, Name};
 use super::source::{KeySource, Keys};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure, misuse};
 
 /// Returns the key prefix of the resource that kubectl would find for `word`.
-pub fn resource_path(source: &mut KeySource, word: &str, view: &View) -> Result<String, Exit> {
+pub fn resource_path(
+    source: &mut KeySource,
+    word: &str,
+    view: &View,
+) -> Result<String, CommandError> {
     let prefix = &view.prefix;
     let word = word.to_lowercase();
     if let Some(resource) = names::built_in(&word) {
@@ -41,12 +45,12 @@ pub fn resource_path(source: &mut KeySource, word: &str, view: &View) -> Result<
         Ok(())
     });
     match &found[..] {
-        [] if let Some(problem) = &unreadable => Err(Exit::error(format!(
+        [] if let Some(problem) = &unreadable => Err(failure(format!(
             "cannot look up the resource {word}, because {problem}. Name it as PLURAL.GROUP"
         ))),
         [] => Ok(guess),
         [resource] => Ok(names::path(resource, prefix)),
-        _ => Err(Exit::bad_args(format!(
+        _ => Err(misuse(format!(
             "the resource name {word} is ambiguous: use one of {}",
             found.join(", ")
         ))),
@@ -86,12 +90,12 @@ pub struct FoundObject {
 impl ObjectArgs {
     /// Parses `RESOURCE [NAMESPACE/]NAME`, or the single slash-separated name that the other
     /// commands print.
-    pub fn parse(words: &[String], command: &str) -> Result<ObjectArgs, Exit> {
+    pub fn parse(words: &[String], command: &str) -> Result<ObjectArgs, CommandError> {
         match words.join("/").split_once('/') {
             Some((resource, name)) => {
                 Ok(ObjectArgs { resource: resource.to_owned(), name: name.to_owned() })
             }
-            None => Err(Exit::bad_args(format!(
+            None => Err(misuse(format!(
                 "registry {command} needs an object: RESOURCE [NAMESPACE/]NAME"
             ))),
         }
@@ -118,12 +122,12 @@ impl ObjectArgs {
         source: &mut KeySource,
         view: &View,
         revision: i64,
-    ) -> Result<FoundObject, Exit> {
+    ) -> Result<FoundObject, CommandError> {
         let keys = self.keys(view);
         let found =
             |key: &String, response, deleted_at| match Name::parse(key.as_bytes(), &view.prefix) {
                 Some(name) => Ok(FoundObject { key: key.clone(), name, response, deleted_at }),
-                None => Err(Exit::error(format!("{key} is not the key of a Kubernetes object"))),
+                None => Err(failure(format!("{key} is not the key of a Kubernetes object"))),
             };
         let mut header = None;
         for key in &keys {
@@ -148,7 +152,7 @@ impl ObjectArgs {
                 Ok(())
             });
             if let Err(error) = searched {
-                remedy = format!("cannot search the history of {key}: {}", error.text);
+                remedy = format!("cannot search the history of {key}: {}", error);
             } else if let Some(kv) = put {
                 return found(
                     key,
@@ -157,6 +161,6 @@ impl ObjectArgs {
                 );
             }
         }
-        Err(Exit::error(format!("{} not found; {remedy}", keys[0])))
+        Err(failure(format!("{} not found; {remedy}", keys[0])))
     }
 }

@@ -53,7 +53,7 @@ use crate::frontend::format::Listing;
 use crate::frontend::output::Output;
 use crate::frontend::saved_state::{Named, print_warnings, read_identities};
 use crate::frontend::session;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use replay::Until;
@@ -61,7 +61,7 @@ use source::{KeySource, Keys};
 pub use undo::Undo;
 
 impl Run for Registry {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         match self.command {
             Subcommand::Ls(args) => ls(&args, line),
             Subcommand::Get(args) => get::run(&args, line),
@@ -111,7 +111,11 @@ impl View {
     }
 
     /// Opens the store, and narrows the view to `resource`.
-    fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<KeySource, Exit> {
+    fn open(
+        &mut self,
+        line: &CommandLine,
+        resource: Option<&str>,
+    ) -> Result<KeySource, CommandError> {
         self.locate_keys(line);
         let mut source = self.open_source(line)?;
         if let Some(resource) = resource {
@@ -132,13 +136,13 @@ impl View {
 
     /// Turns a failure to read this board's backups into a warning, unless the flags have asked for
     /// them.
-    fn tolerate_missing_backups<T>(&self, read: Result<T, Exit>) -> Result<Option<T>, Exit> {
+    fn tolerate_missing_backups<T>(
+        &self,
+        read: Result<T, CommandError>,
+    ) -> Result<Option<T>, CommandError> {
         match read {
             Err(exit) if !self.names_backups() => {
-                print_warnings(&[format!(
-                    "only the server's key history is searched: {}",
-                    exit.text
-                )]);
+                print_warnings(&[format!("only the server's key history is searched: {}", exit)]);
                 Ok(None)
             }
             read => read.map(Some),
@@ -146,7 +150,7 @@ impl View {
     }
 
     /// Opens the saved state or the server that the flags name.
-    fn open_source(&self, line: &CommandLine) -> Result<KeySource, Exit> {
+    fn open_source(&self, line: &CommandLine) -> Result<KeySource, CommandError> {
         if let Some(at) = self.selection.at {
             return past::open(self, at, line);
         }
@@ -161,21 +165,21 @@ impl View {
 
     /// The server to compare a saved state with. A named backup may be another cluster's, so it
     /// needs named endpoints.
-    fn present(&self, line: &CommandLine) -> Result<Option<KeySource>, Exit> {
+    fn present(&self, line: &CommandLine) -> Result<Option<KeySource>, CommandError> {
         if self.backup.is_some() && !session::names_endpoints(line) {
             return Ok(None);
         }
         let connected = KeySource::of_server(line)
             .and_then(|mut server| server.revision(&self.path).map(|_| Some(server)));
         connected.map_err(|exit| {
-            Exit::error(format!(
+            failure(format!(
                 "cannot compare the backups with the running store: {}. To read them alone, name only --backup",
-                exit.text
+                exit
             ))
         })
     }
 
-    fn identities(&self) -> Result<&Identities, Exit> {
+    fn identities(&self) -> Result<&Identities, CommandError> {
         match self.identities.get() {
             Some(identities) => Ok(identities),
             None => read_identities(&self.identity_files)
@@ -200,7 +204,7 @@ fn count(totals: &mut Totals, name: String, write: &source::Write) {
 }
 
 /// `registry ls [RESOURCE]`: lists all resources, or the objects of one.
-fn ls(args: &Ls, line: &CommandLine) -> Result<(), Exit> {
+fn ls(args: &Ls, line: &CommandLine) -> Result<(), CommandError> {
     let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;
@@ -212,7 +216,7 @@ fn ls(args: &Ls, line: &CommandLine) -> Result<(), Exit> {
     listing.show(&mut out)
 }
 
-fn resources(view: &View, source: &mut KeySource) -> Result<Listing, Exit> {
+fn resources(view: &View, source: &mut KeySource) -> Result<Listing, CommandError> {
     let mut found = Totals::new();
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         if let Some(name) = view.name(&write.kv.key) {
@@ -227,7 +231,7 @@ fn resources(view: &View, source: &mut KeySource) -> Result<Listing, Exit> {
     Ok(listing)
 }
 
-fn objects(view: &View, source: &mut KeySource) -> Result<Listing, Exit> {
+fn objects(view: &View, source: &mut KeySource) -> Result<Listing, CommandError> {
     let mut listing = Listing::new(&["namespace", "name", "kind", "revision", "writes", "bytes"]);
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         let kv = write.kv;
@@ -243,7 +247,7 @@ fn objects(view: &View, source: &mut KeySource) -> Result<Listing, Exit> {
 }
 
 /// `registry top [RESOURCE]`: ranks keys by writes, over the retained history or for `--time`.
-fn top(args: &Top, line: &CommandLine) -> Result<(), Exit> {
+fn top(args: &Top, line: &CommandLine) -> Result<(), CommandError> {
     let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;

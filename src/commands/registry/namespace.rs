@@ -44,7 +44,7 @@ use super::{View, render};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure, misuse};
 
 /// `kubectl apply` copies an object into its annotations, which may have 256 KiB in all.
 const MAX_APPLIED_BYTES: usize = 250 << 10;
@@ -114,12 +114,12 @@ struct Exporter<'a> {
     notes: BTreeSet<&'static str>,
 }
 
-pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
+pub fn run(args: &Export, line: &CommandLine) -> Result<(), CommandError> {
     Format::require_simple(line, "registry export")?;
     let mut out = Output::new(line)?;
     let mut view = args.view();
     if view.namespace.is_empty() {
-        return Err(Exit::bad_args(
+        return Err(misuse(
             "registry export needs -n NAMESPACE. For one object, use `registry get --export`",
         ));
     }
@@ -127,7 +127,7 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
     let inventory = Inventory::take(&mut source, &view)?;
     let mut present = match view.is_saved().then(|| view.present(line)) {
         Some(Err(exit)) if inventory.needed.is_empty() => {
-            print_warnings(&[exit.text]);
+            print_warnings(&[exit.to_string()]);
             None
         }
         present => present.transpose()?.flatten(),
@@ -177,7 +177,7 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
 
 impl<'a> Exporter<'a> {
     /// Returns `None` for a shared object that needs no change, or that cannot return.
-    fn manifest(&mut self, name: &'a Name, value: &[u8]) -> Result<Option<Value>, Exit> {
+    fn manifest(&mut self, name: &'a Name, value: &[u8]) -> Result<Option<Value>, CommandError> {
         let contents = Contents::read(name, value, self.view);
         let current = self.current(name)?;
         let now = match &current {
@@ -229,12 +229,12 @@ impl<'a> Exporter<'a> {
         Ok(Some(object))
     }
 
-    fn current(&mut self, name: &Name) -> Result<Option<KeyValue>, Exit> {
+    fn current(&mut self, name: &Name) -> Result<Option<KeyValue>, CommandError> {
         let Some(server) = &mut self.present else { return Ok(None) };
         Ok(server.get(&name.key(&self.view.prefix), 0)?.kvs.pop())
     }
 
-    fn print_advice(mut self, others: &'a [Name]) -> Result<(), Exit> {
+    fn print_advice(mut self, others: &'a [Name]) -> Result<(), CommandError> {
         for name in others {
             if self.present.is_some() && self.current(name)?.is_none() {
                 self.cautions.entry(Caution::AlsoGone).or_default().push(name);
@@ -251,7 +251,7 @@ impl<'a> Exporter<'a> {
 }
 
 impl Inventory {
-    fn take(source: &mut KeySource, view: &View) -> Result<Inventory, Exit> {
+    fn take(source: &mut KeySource, view: &View) -> Result<Inventory, CommandError> {
         let mut inventory = Inventory::default();
         let revision = source.revision(&view.path)?;
         let mut own = Vec::new();
@@ -289,7 +289,7 @@ impl Inventory {
             name.belongs_to(&view.namespace) && !derived.contains(name) || needed.contains(name)
         });
         if objects.is_empty() && problems.is_empty() {
-            return Err(Exit::error(format!(
+            return Err(failure(format!(
                 "revision {revision} has no namespace {}. `bramble registry deleted` shows the --at that has a deleted one",
                 view.namespace
             )));
@@ -298,11 +298,17 @@ impl Inventory {
     }
 
     /// Adds one of the namespace's own objects.
-    fn add(&mut self, name: Name, stored: Stored, value: &[u8], view: &View) -> Result<(), Exit> {
+    fn add(
+        &mut self,
+        name: Name,
+        stored: Stored,
+        value: &[u8],
+        view: &View,
+    ) -> Result<(), CommandError> {
         let contents = Contents::read(&name, value, view);
         check_is_shown(&contents)?;
         match decoded(&name, contents) {
-            Err(exit) => self.problems.push(exit.text),
+            Err(exit) => self.problems.push(exit.to_string()),
             Ok(object) if is_left_out(&name, &object) => _ = self.left_out.insert(name),
             Ok(object) => {
                 self.note_references(&name, &object);
@@ -330,7 +336,7 @@ impl Inventory {
         }
     }
 
-    fn check_is_complete(&self) -> Result<(), Exit> {
+    fn check_is_complete(&self) -> Result<(), CommandError> {
         if self.is_terminating {
             print_warnings(&[
                 "the namespace was already being deleted, so objects may be missing. Use an earlier --at".to_owned()
@@ -339,7 +345,7 @@ impl Inventory {
         print_warnings(&self.problems);
         match self.problems.len() {
             0 => Ok(()),
-            count => Err(Exit::error(format!(
+            count => Err(failure(format!(
                 "the export lacks {}. Encrypted ones need --show-secrets beside an API server, or `bramble undo`",
                 counted(count, "object")
             ))),
@@ -349,7 +355,7 @@ impl Inventory {
 
 /// The manifest that lets a retained volume bind to its restored claim. `None` for a shared object
 /// that needs no change.
-fn rebound(name: &Name, current: &KeyValue, view: &View) -> Result<Option<Value>, Exit> {
+fn rebound(name: &Name, current: &KeyValue, view: &View) -> Result<Option<Value>, CommandError> {
     let awaits_claim = |volume: Value| {
         volume["spec"]["claimRef"]["namespace"] == view.namespace && is_released(&volume)
     };
@@ -371,7 +377,7 @@ fn rebound(name: &Name, current: &KeyValue, view: &View) -> Result<Option<Value>
     Ok(Some(volume))
 }
 
-fn cluster_uid(source: &mut KeySource, view: &View) -> Result<Option<Value>, Exit> {
+fn cluster_uid(source: &mut KeySource, view: &View) -> Result<Option<Value>, CommandError> {
     let name = system_namespace();
     let Some(kv) = source.get(&name.key(&view.prefix), 0)?.kvs.pop() else { return Ok(None) };
     Ok(Some(object_to_compare(&name, &kv, view)?["metadata"]["uid"].clone()))
@@ -379,9 +385,9 @@ fn cluster_uid(source: &mut KeySource, view: &View) -> Result<Option<Value>, Exi
 
 /// The object in `kv`, or null for a value that is none. Fails for an unreadable one, on which the
 /// fate of a volume depends.
-fn object_to_compare(name: &Name, kv: &KeyValue, view: &View) -> Result<Value, Exit> {
+fn object_to_compare(name: &Name, kv: &KeyValue, view: &View) -> Result<Value, CommandError> {
     match view.decode(name, &kv.value) {
-        Err(Undecodable::Wrapped(cause)) => Err(Exit::error(format!(
+        Err(Undecodable::Wrapped(cause)) => Err(failure(format!(
             "cannot compare the backup with the running store, because {name} is unreadable ({cause}). \
              Run this with sudo beside an API server, or name only --backup"
         ))),

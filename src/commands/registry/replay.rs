@@ -8,7 +8,7 @@ use bramble_core::pb::mvccpb::Event;
 use super::server::Server;
 use crate::client::{Client, block_on, timeout_after};
 use crate::frontend::watch_stream::{WatchStream, reason};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
 /// How often progress is requested while waiting for a revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,8 +36,8 @@ pub fn follow(
     server: &mut Server,
     create: WatchCreateRequest,
     until: Until,
-    each: &mut dyn FnMut(Event) -> Result<(), Exit>,
-) -> Result<ReplayEnd, Exit> {
+    each: &mut dyn FnMut(Event) -> Result<(), CommandError>,
+) -> Result<ReplayEnd, CommandError> {
     let mut events =
         if server.may_be_stale { WatchStream::without_leader() } else { WatchStream::default() };
     let client = &mut server.session.client;
@@ -51,8 +51,8 @@ fn receive(
     client: &mut Client,
     events: &mut WatchStream,
     until: Until,
-    each: &mut dyn FnMut(Event) -> Result<(), Exit>,
-) -> Result<ReplayEnd, Exit> {
+    each: &mut dyn FnMut(Event) -> Result<(), CommandError>,
+) -> Result<ReplayEnd, CommandError> {
     let start = Instant::now();
     loop {
         let pause = match until {
@@ -72,7 +72,7 @@ fn receive(
         if notification.response.canceled {
             return match notification.response.compact_revision {
                 oldest @ 1.. => Ok(ReplayEnd::Compacted(oldest)),
-                _ => Err(Exit::error(reason(&notification.response))),
+                _ => Err(failure(reason(&notification.response))),
             };
         }
         if matches!(until, Until::Revision(last) if notification.is_progress() && notification.revision() >= last)

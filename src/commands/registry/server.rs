@@ -16,7 +16,7 @@ use crate::board::model::remote::probe;
 use crate::client::Failure;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::Session;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
 /// The server that the global flags name.
 pub struct Server {
@@ -29,7 +29,7 @@ pub struct Server {
 
 impl Server {
     /// Connects, and asks whether the member has a leader. That spares the first read a timeout.
-    pub fn open(line: &CommandLine) -> Result<Server, Exit> {
+    pub fn open(line: &CommandLine) -> Result<Server, CommandError> {
         let mut server =
             Server { session: Session::open(line)?, may_be_stale: false, pinned_revision: None };
         match server.session.try_call(&StatusRequest {}) {
@@ -43,7 +43,7 @@ impl Server {
     }
 
     /// Reads a range.
-    pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Exit> {
+    pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, CommandError> {
         let Some(pinned) = self.pinned_revision else { return Ok(self.read(request)?) };
         let revision = if request.revision > 0 { request.revision } else { pinned };
         let mut response = self.read(&RangeRequest { revision, ..request.clone() })?;
@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// Whether `key` can no longer be read at `revision`.
-    pub(super) fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, Exit> {
+    pub(super) fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, CommandError> {
         match self.read(&RangeRequest {
             key: key.to_owned().into(),
             revision,
@@ -90,7 +90,7 @@ impl Server {
     }
 
     /// Reads one value for each request, which names a key and a revision at which it existed.
-    pub(super) fn values(&mut self, requests: &[RangeRequest]) -> Result<Vec<Bytes>, Exit> {
+    pub(super) fn values(&mut self, requests: &[RangeRequest]) -> Result<Vec<Bytes>, CommandError> {
         let responses = match self.ranges_in_transaction(requests) {
             Some(responses) => responses,
             // A learner refuses transactions, and so does a server with a low `--max-txn-ops`.
@@ -99,7 +99,7 @@ impl Server {
         let values: Option<_> =
             responses.into_iter().map(|mut response| Some(response.kvs.pop()?.value)).collect();
         values.ok_or_else(|| {
-            Exit::error("the history changed while it was being read: run the command again")
+            failure("the history changed while it was being read: run the command again")
         })
     }
 

@@ -14,7 +14,7 @@ use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_end;
 use crate::frontend::saved_state::Named;
 use crate::frontend::spool::Sorter;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure, misuse};
 
 /// The number of keys per range request.
 const BATCH: usize = 500;
@@ -112,11 +112,11 @@ impl Write {
 }
 
 /// Receives the writes of a query. An error ends the query.
-pub type Visitor<'a> = &'a mut dyn FnMut(Write) -> Result<(), Exit>;
+pub type Visitor<'a> = &'a mut dyn FnMut(Write) -> Result<(), CommandError>;
 
 impl KeySource {
     /// Opens a saved state.
-    pub fn of_backup(named: &Named, view: &View) -> Result<KeySource, Exit> {
+    pub fn of_backup(named: &Named, view: &View) -> Result<KeySource, CommandError> {
         named
             .inspect(view.identities()?, |backup, progress| {
                 view.carried_keys.borrow_mut().add_carried(&backup.attachments);
@@ -126,7 +126,7 @@ impl KeySource {
     }
 
     /// Connects to the server that the global flags name.
-    pub fn of_server(line: &CommandLine) -> Result<KeySource, Exit> {
+    pub fn of_server(line: &CommandLine) -> Result<KeySource, CommandError> {
         Ok(KeySource::Server(Box::new(Server::open(line)?)))
     }
 
@@ -136,7 +136,7 @@ impl KeySource {
     }
 
     /// Whether `key` can no longer be read at `revision`.
-    pub fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, Exit> {
+    pub fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, CommandError> {
         match self {
             KeySource::Server(server) => server.is_compacted(key, revision),
             KeySource::Backup(keyspace) => Ok(revision < keyspace.compacted),
@@ -144,7 +144,7 @@ impl KeySource {
     }
 
     /// The current revision. A server is asked for `key`, which the user must be allowed to read.
-    pub fn revision(&mut self, key: &str) -> Result<i64, Exit> {
+    pub fn revision(&mut self, key: &str) -> Result<i64, CommandError> {
         match self {
             KeySource::Server(_) => Ok(self.get(key, 0)?.header.unwrap_or_default().revision),
             KeySource::Backup(keyspace) => Ok(keyspace.revision),
@@ -152,7 +152,7 @@ impl KeySource {
     }
 
     /// Reads one key at `revision` (0: the latest).
-    pub fn get(&mut self, key: &str, revision: i64) -> Result<RangeResponse, Exit> {
+    pub fn get(&mut self, key: &str, revision: i64) -> Result<RangeResponse, CommandError> {
         let current = match self {
             KeySource::Server(server) => {
                 return server.range(&RangeRequest {
@@ -173,7 +173,7 @@ impl KeySource {
     }
 
     /// Whether none of `keys` exists now.
-    pub fn is_empty(&mut self, keys: &Keys) -> Result<bool, Exit> {
+    pub fn is_empty(&mut self, keys: &Keys) -> Result<bool, CommandError> {
         match self {
             KeySource::Server(server) => Ok(server.range(&keys.request(0, 1))?.kvs.is_empty()),
             KeySource::Backup(keyspace) => Ok(index(keyspace, keys, 0)?.next().is_none()),
@@ -181,7 +181,12 @@ impl KeySource {
     }
 
     /// Visits the last put of each key that exists at `revision` (0: the latest), in key order.
-    pub fn list(&mut self, keys: &Keys, revision: i64, visit: Visitor<'_>) -> Result<(), Exit> {
+    pub fn list(
+        &mut self,
+        keys: &Keys,
+        revision: i64,
+        visit: Visitor<'_>,
+    ) -> Result<(), CommandError> {
         match self {
             KeySource::Server(server) => list_in_batches(server, keys, revision, visit),
             KeySource::Backup(keyspace) => {
@@ -202,7 +207,7 @@ impl KeySource {
         until: Until,
         with_previous: bool,
         visit: Visitor<'_>,
-    ) -> Result<(), Exit> {
+    ) -> Result<(), CommandError> {
         let mut start = from;
         loop {
             match self.try_replay(keys, start, until, with_previous, visit)? {
@@ -226,7 +231,12 @@ impl KeySource {
     /// Visits every retained write up to revision `last`: first the puts that survived the last
     /// compaction, in key order, and then the writes since, in revision order. Returns the oldest
     /// revision that can be read.
-    pub fn history(&mut self, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<i64, Exit> {
+    pub fn history(
+        &mut self,
+        keys: &Keys,
+        last: i64,
+        visit: Visitor<'_>,
+    ) -> Result<i64, CommandError> {
         let mut first = 1;
         let until = Until::Revision(last);
         let mut has_begun = false;
@@ -256,7 +266,7 @@ impl KeySource {
         until: Until,
         prev_kv: bool,
         visit: Visitor<'_>,
-    ) -> Result<ReplayEnd, Exit> {
+    ) -> Result<ReplayEnd, CommandError> {
         match (self, until) {
             (KeySource::Server(server), _)
                 if server.pinned_revision.is_none() || matches!(until, Until::Revision(_)) =>
@@ -289,7 +299,7 @@ impl KeySource {
                 })?;
                 Ok(ReplayEnd::Complete)
             }
-            _ => Err(Exit::bad_args(
+            _ => Err(misuse(
                 "a backup receives no new writes: omit --backup and --at to follow a server",
             )),
         }
@@ -299,7 +309,7 @@ impl KeySource {
     pub fn load<'a>(
         &mut self,
         handles: impl Iterator<Item = &'a Stored>,
-    ) -> Result<Vec<Bytes>, Exit> {
+    ) -> Result<Vec<Bytes>, CommandError> {
         match self {
             KeySource::Server(server) => {
                 let request = |handle: &Stored| match handle {
@@ -331,7 +341,7 @@ fn list_in_batches(
     keys: &Keys,
     revision: i64,
     visit: Visitor<'_>,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     let mut request = keys.request(revision, keys.batch);
     loop {
         let response = server.range(&request)?;
@@ -361,7 +371,7 @@ pub(super) fn scan(
     keys: &Keys,
     last: i64,
     visit: Visitor<'_>,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     let mut result = Ok(());
     keyspace.scan(&keys.start, &keys.end, &mut |kv, location| {
         if kv.mod_revision > last {
@@ -388,7 +398,7 @@ pub(super) fn index(
     keyspace: &Keyspace,
     keys: &Keys,
     revision: i64,
-) -> Result<impl Iterator<Item = (Vec<u8>, Location)>, Exit> {
+) -> Result<impl Iterator<Item = (Vec<u8>, Location)>, CommandError> {
     let revision = if revision > 0 { revision } else { keyspace.revision };
     check_not_future(revision, keyspace.revision)?;
     if revision < keyspace.compacted {
@@ -414,9 +424,9 @@ pub(super) fn index(
 }
 
 /// Fails if the store has not reached `revision`.
-pub fn check_not_future(revision: i64, current: i64) -> Result<(), Exit> {
+pub fn check_not_future(revision: i64, current: i64) -> Result<(), CommandError> {
     if revision > current {
-        return Err(Exit::error(format!(
+        return Err(failure(format!(
             "revision {revision} is in the future: the current revision is {current}"
         )));
     }
@@ -424,12 +434,12 @@ pub fn check_not_future(revision: i64, current: i64) -> Result<(), Exit> {
 }
 
 /// The error for a read that a compaction has overtaken.
-pub fn compacted_meanwhile() -> Exit {
-    Exit::error("the history was compacted while it was being read: run the command again")
+pub fn compacted_meanwhile() -> CommandError {
+    failure("the history was compacted while it was being read: run the command again")
 }
 
-fn compacted(oldest: i64) -> Exit {
-    Exit::error(format!(
+fn compacted(oldest: i64) -> CommandError {
+    failure(format!(
         "etcdserver: mvcc: required revision has been compacted; the oldest available revision is {oldest}"
     ))
 }

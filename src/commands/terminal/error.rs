@@ -1,20 +1,21 @@
-//! The error of a command that changes a board.
+//! The error of a command, with one of etcdctl's exit codes.
 
 use std::fmt;
 
 use bramble_core::error::Fault;
+use bramble_core::escape;
 use serde::{Deserialize, Serialize};
 
-use super::Exit;
+use crate::client::Failure;
 
-/// The result of such a command, or of one of its steps.
+/// The result of a command, or of one of its steps.
 pub(crate) type Result<T, E = CommandError> = std::result::Result<T, E>;
 
 /// Why a command has failed, the state that it has left, and the operator's next step. No part has
-/// a final full stop.
+/// a final full stop. If the whole message is empty, nothing is printed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CommandError {
-    code: u8,
+pub struct CommandError {
+    pub code: u8,
     pub cause: String,
     outcome: Aftermath,
     remedy: Option<Remedy>,
@@ -41,15 +42,39 @@ enum Aftermath {
 
 /// An error with exit code 1.
 pub(crate) fn failure(cause: impl Into<String>) -> CommandError {
-    Exit::error(cause).into()
+    CommandError::new(1, cause)
 }
 
 /// An error with exit code 128, for invalid arguments.
 pub(crate) fn misuse(cause: impl Into<String>) -> CommandError {
-    Exit::bad_args(cause).into()
+    CommandError::new(128, cause)
 }
 
 impl CommandError {
+    pub fn new(code: u8, cause: impl Into<String>) -> CommandError {
+        CommandError { code, cause: cause.into(), outcome: Aftermath::Unknown, remedy: None }
+    }
+
+    /// Exit code 2: the connection failed.
+    pub fn bad_connection(cause: impl Into<String>) -> CommandError {
+        CommandError::new(2, cause)
+    }
+
+    /// Exit code 3: invalid input on stdin.
+    pub fn invalid_input(cause: impl Into<String>) -> CommandError {
+        CommandError::new(3, cause)
+    }
+
+    /// Exit code 4: an unsupported flag value.
+    pub fn bad_feature(cause: impl Into<String>) -> CommandError {
+        CommandError::new(4, cause)
+    }
+
+    /// Exit code 5: the operation was interrupted.
+    pub fn interrupted(cause: impl Into<String>) -> CommandError {
+        CommandError::new(5, cause)
+    }
+
     /// Fails with all `errors`, unless there are none.
     pub fn all(errors: Vec<CommandError>) -> Result<()> {
         let join = |first, next| failure(format!("{first}. Also, {next}"));
@@ -101,26 +126,22 @@ impl fmt::Display for CommandError {
     }
 }
 
-impl From<Exit> for CommandError {
-    fn from(exit: Exit) -> CommandError {
-        CommandError {
-            code: exit.code,
-            cause: exit.text,
-            outcome: Aftermath::Unknown,
-            remedy: None,
-        }
-    }
-}
-
 impl From<Fault> for CommandError {
     fn from(fault: Fault) -> CommandError {
-        Exit::from(fault).into()
+        failure(escape::text(&fault.to_string()))
     }
 }
 
-impl From<CommandError> for Exit {
-    fn from(error: CommandError) -> Exit {
-        Exit::new(error.code, error.to_string())
+impl From<Failure> for CommandError {
+    fn from(error: Failure) -> CommandError {
+        match error {
+            Failure::Options(why) => misuse(why),
+            Failure::TimedOut { because: Some(why) } => {
+                eprintln_lossy!("{}", escape::text(&why));
+                failure(Failure::TimedOut { because: None }.to_string())
+            }
+            other => failure(other.to_string()),
+        }
     }
 }
 
@@ -143,7 +164,7 @@ mod tests {
                 "on a, the disk is full. Free it",
             ),
         ] {
-            assert_eq!(Exit::from(error), Exit::error(expected));
+            assert_eq!(error.to_string(), expected);
         }
     }
 }

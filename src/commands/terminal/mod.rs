@@ -34,13 +34,12 @@ macro_rules! println_detail {
 }
 
 mod error;
-mod exit;
 pub mod progress;
 mod prompt;
 mod wrap;
 
-pub(crate) use error::{CommandError, Result, failure, misuse};
-pub use exit::Exit;
+pub use error::CommandError;
+pub(crate) use error::{Result, failure, misuse};
 pub use prompt::{
     ADD_YES, Consent, DRY_RUN, Plan, Question, RELAYED_QUESTION, ask, choose, choose_several,
     has_terminal, is_confirmed, label, print_lines, relay_questions, warn,

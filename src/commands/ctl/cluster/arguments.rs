@@ -10,8 +10,7 @@ use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::several::{Terms, grow};
 use crate::board::model::pki::roster::{RosterEntry, parse_address};
 use crate::board::model::remote::ssh::Ssh;
-use crate::ctl::Exit;
-use crate::terminal::{CommandError, Consent};
+use crate::terminal::{CommandError, Consent, misuse};
 
 /// The default of `--out`.
 const DEFAULT_DIR: &str = "bramble-cluster";
@@ -50,7 +49,7 @@ macro_rules! folder_command {
 
         impl $name {
             /// Runs `command` with the shared options. `identities` are the values of `--identity`.
-            pub fn run(&self, command: &Command, identities: &[String]) -> Result<(), Exit> {
+            pub fn run(&self, command: &Command, identities: &[String]) -> Result<(), CommandError> {
                 let ssh = Ssh::new(self.ssh, self.ssh_user.as_deref())?;
                 let consent = Consent { dry_run: self.dry_run, yes: self.yes };
                 run(command, identities, &Options { ssh, ..options(self.out.as_deref(), self.days, consent)? })
@@ -192,14 +191,14 @@ pub struct Client {
 
 impl Client {
     /// Validates the options.
-    pub fn options(&self) -> Result<Options, Exit> {
+    pub fn options(&self) -> Result<Options, CommandError> {
         options(self.out.as_deref(), self.days, Consent { dry_run: self.dry_run, yes: false })
     }
 }
 
-fn run(command: &Command, identities: &[String], options: &Options) -> Result<(), Exit> {
+fn run(command: &Command, identities: &[String], options: &Options) -> Result<(), CommandError> {
     if !identities.is_empty() && !options.ssh.is_enabled {
-        return Err(Exit::bad_args("--identity needs --ssh"));
+        return Err(misuse("--identity needs --ssh"));
     }
     let identities =
         Identities::read_text(&Vec::from_iter(identities.iter().map(|file| lossless::path(file))))?;
@@ -210,25 +209,29 @@ fn run(command: &Command, identities: &[String], options: &Options) -> Result<()
 }
 
 /// Validates `--out` and `--days`.
-pub fn options(out: Option<&str>, days: Option<u16>, consent: Consent) -> Result<Options, Exit> {
+pub fn options(
+    out: Option<&str>,
+    days: Option<u16>,
+    consent: Consent,
+) -> Result<Options, CommandError> {
     match (out.unwrap_or(DEFAULT_DIR), days.unwrap_or(DEFAULT_DAYS)) {
-        ("", _) => Err(Exit::bad_args("--out must name a directory")),
-        (_, 0) => Err(Exit::bad_args("--days must be at least 1")),
+        ("", _) => Err(misuse("--out must name a directory")),
+        (_, 0) => Err(misuse("--days must be at least 1")),
         (dir, days) => Ok(Options { dir: lossless::path(dir), days, ssh: Ssh::default(), consent }),
     }
 }
 
 /// Parses at least one `NAME` or `NAME=ADDRESS`.
-pub fn parse_boards(texts: &[String]) -> Result<Vec<RosterEntry>, Exit> {
+pub fn parse_boards(texts: &[String]) -> Result<Vec<RosterEntry>, CommandError> {
     if texts.is_empty() {
-        return Err(Exit::bad_args("name at least one board, as NAME or NAME=ADDRESS"));
+        return Err(misuse("name at least one board, as NAME or NAME=ADDRESS"));
     }
-    texts.iter().map(|text| RosterEntry::parse(text).map_err(Exit::bad_args)).collect()
+    texts.iter().map(|text| RosterEntry::parse(text).map_err(misuse)).collect()
 }
 
 /// Parses addresses of boards. As in the other commands, a name may precede each.
-pub fn parse_addresses(texts: &[String]) -> Result<Vec<String>, Exit> {
+pub fn parse_addresses(texts: &[String]) -> Result<Vec<String>, CommandError> {
     let parse =
         |text: &String| parse_address(text.split_once('=').map_or(text, |(_, address)| address));
-    texts.iter().map(|text| parse(text).map_err(Exit::bad_args)).collect()
+    texts.iter().map(|text| parse(text).map_err(misuse)).collect()
 }

@@ -5,7 +5,6 @@ mod defaults;
 
 use argh::{ArgsInfo, FromArgs};
 
-use super::Exit;
 use super::status::Status;
 use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
@@ -16,7 +15,7 @@ use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
 use crate::frontend::session::invocation;
-use crate::terminal::Consent;
+use crate::terminal::{CommandError, Consent, misuse};
 use arguments::{
     Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses,
     parse_boards,
@@ -64,7 +63,7 @@ struct ClusterStatus {
 }
 
 impl Run for Cluster {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let invocation = |dry_run, yes| invocation("cluster", line, Consent { dry_run, yes });
         match self.command {
             Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
@@ -79,12 +78,8 @@ impl Run for Cluster {
                 add.run(&Command::Add(parse_boards(&add.boards)?), &add.identity)
             }
             Subcommand::Replace(replace) => {
-                let successor = replace
-                    .board
-                    .as_deref()
-                    .map(RosterEntry::parse)
-                    .transpose()
-                    .map_err(Exit::bad_args)?;
+                let successor =
+                    replace.board.as_deref().map(RosterEntry::parse).transpose().map_err(misuse)?;
                 replace.run(
                     &Command::Replace { dead: replace.dead.clone(), successor },
                     &replace.identity,
@@ -95,11 +90,11 @@ impl Run for Cluster {
                 if moved.boards.is_empty()
                     || moved.boards.iter().any(|text| !text.contains('=')) =>
             {
-                Err(Exit::bad_args("name each board with its new address, as NAME=ADDRESS"))
+                Err(misuse("name each board with its new address, as NAME=ADDRESS"))
             }
             Subcommand::Move(moved) => moved.run(&Command::Move(parse_boards(&moved.boards)?), &[]),
             Subcommand::Remove(remove) if remove.boards.is_empty() => {
-                Err(Exit::bad_args("name at least one board"))
+                Err(misuse("name at least one board"))
             }
             Subcommand::Remove(remove) => remove.run(&Command::Remove(remove.boards.clone()), &[]),
             Subcommand::Client(client) => Ok(clients::issue(&client.options()?, &client.name)?),

@@ -8,9 +8,9 @@ use argh::{ArgsInfo, CommandInfoWithArgs, FlagInfo, FlagInfoKind, FromArgs, Opti
 use bramble_core::config;
 use bramble_core::go::quote;
 
-use super::Exit;
 use crate::frontend::flags::GlobalFlags;
 use crate::frontend::syntax::{Flag, listed_flags, value_name};
+use crate::terminal::{CommandError, failure};
 
 /// Print a script that makes the shell complete commands and flags
 #[derive(ArgsInfo, FromArgs)]
@@ -41,7 +41,7 @@ static HELP: FlagInfo = FlagInfo {
 };
 
 /// `completion SHELL`, for the program `root`.
-pub fn completion(args: &CompletionArgs, root: &CommandInfoWithArgs) -> Result<(), Exit> {
+pub fn completion(args: &CompletionArgs, root: &CommandInfoWithArgs) -> Result<(), CommandError> {
     if let Some(word) = &args.complete {
         for (candidate, about) in candidates(root, &args.args, word) {
             println_lossy!("{candidate}\t{about}");
@@ -49,15 +49,11 @@ pub fn completion(args: &CompletionArgs, root: &CommandInfoWithArgs) -> Result<(
         return Ok(());
     }
     let [shell] = &args.args[..] else {
-        return Err(Exit::error(format!("accepts 1 arg(s), received {}", args.args.len())));
+        return Err(failure(format!("accepts 1 arg(s), received {}", args.args.len())));
     };
     let Some((_, script)) = SCRIPTS.iter().find(|(name, _)| name == shell) else {
         let command = format!("{} completion", root.name);
-        return Err(Exit::error(format!(
-            "invalid argument {} for {}",
-            quote(shell),
-            quote(&command)
-        )));
+        return Err(failure(format!("invalid argument {} for {}", quote(shell), quote(&command))));
     };
     println_lossy!("{}", script.trim_end().replace("PROGRAM", root.name));
     Ok(())

@@ -13,7 +13,6 @@ use bramble_core::go::format_bytes;
 use bramble_core::migrate::KineExport;
 use bramble_core::plural::counted;
 
-use super::Exit;
 use super::snapshot_list::ListArgs;
 use crate::frontend::command::{Run, group};
 use crate::frontend::flags::CommandLine;
@@ -21,6 +20,7 @@ use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::{Named, print_warnings, read_identities};
 use crate::frontend::session::show;
 use crate::terminal::progress::with_progress;
+use crate::terminal::{CommandError, failure, misuse};
 use save::SaveArgs;
 
 pub use save::encoding_for;
@@ -66,7 +66,7 @@ macro_rules! saved_state_command {
 
         impl $name {
             /// The state that the arguments name.
-            fn named(&self, line: &CommandLine) -> Result<Named, Exit> {
+            fn named(&self, line: &CommandLine) -> Result<Named, CommandError> {
                 let selection = selection(self.at.as_deref(), self.member.clone(), self.history)?;
                 Named::from_arguments(Self::COMMAND.name, &self.args, selection, line)
             }
@@ -79,11 +79,11 @@ fn selection(
     at: Option<&str>,
     member: Option<String>,
     history: Option<i64>,
-) -> Result<Selection, Exit> {
+) -> Result<Selection, CommandError> {
     let at = at
         .map(str::parse::<At>)
         .transpose()
-        .map_err(|why| Exit::bad_args(format!("invalid --at: {why}")))?;
+        .map_err(|why| misuse(format!("invalid --at: {why}")))?;
     Ok(Selection { member, history: history.map(i64::cast_unsigned), at })
 }
 
@@ -95,7 +95,7 @@ saved_state_command! {
 
 impl Run for StatusArgs {
     /// It fails, after its report, if a restore would lose saved data.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let named = self.named(line)?;
         let mut out = Output::new(line)?;
         let identities = read_identities(&self.identity)?;
@@ -117,7 +117,7 @@ impl Run for StatusArgs {
             show(&status, &mut out)?;
         }
         if is_partial {
-            return Err(Exit::error(
+            return Err(failure(
                 "a restore would lack the data that the warnings name: take a new backup with `sudo bramble backup`",
             ));
         }
@@ -136,16 +136,16 @@ saved_state_command! {
 }
 
 impl Run for FilesArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let named = self.named(line)?;
         Format::require_simple(line, "snapshot files")?;
         if self.extract.as_deref() == Some("") {
-            return Err(Exit::bad_args("--extract must name a directory"));
+            return Err(misuse("--extract must name a directory"));
         }
         let identities = read_identities(&self.identity)?;
         let backup = named.inspect(&identities, |backup, _| Ok(backup))?;
         if backup.attachments.is_empty() {
-            return Err(Exit::error(
+            return Err(failure(
                 "the backup carries no usable files. --include and --backup-include add them to new backups",
             ));
         }
@@ -179,10 +179,10 @@ saved_state_command! {
 }
 
 impl Run for ExportArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let named = self.named(line)?;
         if self.format != "kine-sql" {
-            return Err(Exit::bad_args("snapshot export requires --format=kine-sql"));
+            return Err(misuse("snapshot export requires --format=kine-sql"));
         }
         Format::require_simple(line, "snapshot export")?;
         let identities = read_identities(&self.identity)?;
@@ -243,12 +243,12 @@ saved_state_command! {
 
 impl Run for RestoreArgs {
     /// Like etcdutl, it reports on stderr only.
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let named = self.named(line)?;
         let bump_revision = u64::try_from(self.bump_revision)
-            .map_err(|_| Exit::error("--bump-revision cannot be negative"))?;
+            .map_err(|_| failure("--bump-revision cannot be negative"))?;
         if (bump_revision > 0) != self.mark_compacted {
-            return Err(Exit::bad_args("--mark-compacted required if --revision-bump > 0"));
+            return Err(misuse("--mark-compacted required if --revision-bump > 0"));
         }
         let options = RestoreOptions { skip_hash_check: self.skip_hash_check, bump_revision };
         let config = member_config(&self)?;
@@ -266,7 +266,7 @@ impl Run for RestoreArgs {
     }
 }
 
-fn member_config(args: &RestoreArgs) -> Result<Box<Config>, Exit> {
+fn member_config(args: &RestoreArgs) -> Result<Box<Config>, CommandError> {
     let flags = [
         ("name", &args.name),
         ("data-dir", &args.data_dir),
@@ -275,5 +275,5 @@ fn member_config(args: &RestoreArgs) -> Result<Box<Config>, Exit> {
         ("initial-cluster-token", &args.initial_cluster_token),
         ("initial-advertise-peer-urls", &args.initial_advertise_peer_urls),
     ];
-    server_config(&flags.map(|(name, value)| format!("--{name}={value}")), &[]).map_err(Exit::error)
+    server_config(&flags.map(|(name, value)| format!("--{name}={value}")), &[]).map_err(failure)
 }

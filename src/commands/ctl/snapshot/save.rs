@@ -19,7 +19,6 @@ use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;
 
 use crate::client::{Failure, Method, block_on, timeout_after};
-use crate::ctl::Exit;
 use crate::ctl::stopped::{open_member, suggest_salvage};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
@@ -27,6 +26,7 @@ use crate::frontend::saved_state::print_warnings;
 use crate::frontend::session::Session;
 use crate::frontend::values::split_lists;
 use crate::terminal::progress::{with_elapsed, with_progress};
+use crate::terminal::{CommandError, failure, misuse};
 
 struct Saved {
     /// Whether standard output carries the snapshot, and so must carry nothing else.
@@ -56,17 +56,15 @@ pub struct SaveArgs {
 }
 
 impl Run for SaveArgs {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let [name] = &self.args[..] else {
-            return Err(Exit::bad_args("snapshot save expects one argument <filename>"));
+            return Err(misuse("snapshot save expects one argument <filename>"));
         };
         let path = lossless::path(name);
         let recipients = split_lists(&self.recipient);
         // An unset shell variable must not turn encryption off.
         if !self.recipient.is_empty() && recipients.is_empty() {
-            return Err(Exit::bad_args(
-                "--recipient is empty: give it a public key of age (age1...)",
-            ));
+            return Err(misuse("--recipient is empty: give it a public key of age (age1...)"));
         }
         let encoding = encoding_for(&path, &recipients, &self.include)?;
         let Saved { is_on_stdout, version } = if self.data_dir.is_some() || self.wal_dir.is_some() {
@@ -75,7 +73,7 @@ impl Run for SaveArgs {
             let mut session = Session::open(line)?;
             // etcdctl has one exit code for every failure of the transfer.
             save_running(line, &mut session, &path, &encoding)
-                .map_err(|exit| Exit::interrupted(exit.text))?
+                .map_err(|exit| CommandError::interrupted(exit.to_string()))?
         };
         if is_on_stdout {
             return Ok(());
@@ -93,14 +91,14 @@ pub fn encoding_for(
     path: &Path,
     recipients: &[String],
     includes: &[String],
-) -> Result<Encoding, Exit> {
-    let invalid = |why| Exit::bad_args(format!("invalid --recipient: {why}"));
+) -> Result<Encoding, CommandError> {
+    let invalid = |why| misuse(format!("invalid --recipient: {why}"));
     let recipients: Vec<Recipient> =
         recipients.iter().map(|text| text.parse()).collect::<Result<_, _>>().map_err(invalid)?;
     backup::check_recipients(&recipients).map_err(invalid)?;
     let is_named_age = path.extension().is_some_and(|extension| extension == "age");
     if is_named_age && recipients.is_empty() {
-        return Err(Exit::bad_args(format!(
+        return Err(misuse(format!(
             "{path:?} is named like an encrypted file: add --recipient age1..."
         )));
     }
@@ -114,12 +112,12 @@ pub fn encoding_for(
         named => named,
     };
     if !recipients.is_empty() && !is_named_age && !is_stream {
-        return Err(Exit::bad_args(
+        return Err(misuse(
             "with --recipient, the file's name must end with .age, as in backup.db.gz.age",
         ));
     }
     if !includes.is_empty() && compression != Compression::Gzip {
-        return Err(Exit::bad_args("with --include, the file's name must end with .gz or .gz.age"));
+        return Err(misuse("with --include, the file's name must end with .gz or .gz.age"));
     }
     let includes: Vec<PathBuf> = includes.iter().map(|text| lossless::path(text)).collect();
     Ok(Encoding {
@@ -130,7 +128,7 @@ pub fn encoding_for(
     })
 }
 
-fn save_stopped(args: &SaveArgs, path: &Path, encoding: &Encoding) -> Result<Saved, Exit> {
+fn save_stopped(args: &SaveArgs, path: &Path, encoding: &Encoding) -> Result<Saved, CommandError> {
     let is_stream = Target::is_stream(path);
     let scratch = if is_stream { std::env::temp_dir() } else { parent(path).to_owned() };
     let data_dir = args.data_dir.as_deref().unwrap_or_default();
@@ -166,10 +164,10 @@ fn save_running(
     session: &mut Session,
     path: &Path,
     encoding: &Encoding,
-) -> Result<Saved, Exit> {
+) -> Result<Saved, CommandError> {
     let endpoints = session.endpoints();
     if endpoints.len() != 1 {
-        return Err(Exit::error(format!(
+        return Err(failure(format!(
             "snapshot must be requested to one selected node, not multiple [{}]",
             endpoints.join(" ")
         )));
@@ -192,7 +190,7 @@ async fn download(
     session: &mut Session,
     file: &mut SnapshotWriter,
     progress: Progress<'_>,
-) -> Result<String, Exit> {
+) -> Result<String, CommandError> {
     // The transfer may have no time limit, but connecting has one.
     session.client.connection(Some(Instant::now() + session.timeout)).await?;
     let (connection, call) =

@@ -14,7 +14,6 @@ use bramble_core::escape;
 use bramble_core::finding::{Finding, FindingId};
 use bytes::Bytes;
 
-use super::Exit;
 use crate::board::machine::paths::{HANDOVER_JOURNAL, SWITCH_JOURNAL};
 use crate::board::model::service::Unit;
 use crate::board::operation::pending;
@@ -24,7 +23,7 @@ use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
 use crate::frontend::session::{Session, check_key_is_readable, names_endpoints};
-use crate::terminal::{LABEL_WIDTH, wrap_for};
+use crate::terminal::{CommandError, LABEL_WIDTH, misuse, wrap_for};
 use connection::ConnectionFlags;
 
 /// How long the first request may take. The command then looks for the cause, before it waits for
@@ -53,7 +52,7 @@ pub struct Status {
 }
 
 impl Run for Status {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let mut session = Session::new(line)?;
         let accept = match session.out.format {
             Format::Simple if !self.check => "text/plain",
@@ -99,7 +98,7 @@ impl Run for Status {
                 }
             }
         }
-        failed.map_or(Ok(()), |code| Err(Exit { code, text: String::new() }))
+        failed.map_or(Ok(()), |code| Err(CommandError::new(code, "")))
     }
 }
 
@@ -134,7 +133,7 @@ fn print_page(
     at: usize,
     page: &[u8],
     flags: &ConnectionFlags,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     if at > 0 && session.out.format == Format::Simple {
         session.out.line("");
     }
@@ -154,7 +153,7 @@ fn print_problems(
     needs_heading: bool,
     problems: &[Finding],
     flags: &ConnectionFlags,
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     if session.out.format == Format::Json {
         session.out.line(escape::json(
             &serde_json::json!({ "endpoint": endpoint, "findings": problems }).to_string(),
@@ -306,7 +305,7 @@ impl PageRequest<'_> {
             None if names_endpoints(self.line) => Vec::new(),
             None => Vec::from_iter(diagnose_without_service(&miss)),
         };
-        let code = if matches!(miss, Miss::BadSettings(..)) { Exit::bad_args("").code } else { 1 };
+        let code = if matches!(miss, Miss::BadSettings(..)) { misuse("").code } else { 1 };
         let cause = match miss {
             Miss::Silent => format!("{}: no response", Failure::TimedOut { because: None }),
             Miss::Refused(why)

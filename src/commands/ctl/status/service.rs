@@ -154,7 +154,7 @@ fn describe_failure(unit: &Unit) -> Finding {
         "oom-kill" => "the kernel killed it for lack of memory".to_owned(),
         "watchdog" => "it hung, and systemd's watchdog ended it".to_owned(),
         "signal" | "core-dump" => format!("it was ended by signal {status}"),
-        // systemd.exec(5), "Process Exit Codes".
+        // systemd.exec(5), "Process CommandError Codes".
         "exit-code" if status == "243" => "systemd cannot load one of its credentials".to_owned(),
         "exit-code" => format!("it has exited with code {status}"),
         "resources" => "systemd cannot start it, as when an environment file is missing".to_owned(),

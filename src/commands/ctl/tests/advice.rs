@@ -18,7 +18,6 @@ use std::assert_matches;
 use argh::CommandInfoWithArgs;
 
 use super::literals;
-use crate::ctl::Exit;
 use crate::ctl::commands::ROOT;
 use crate::ctl::dispatch::{Call, Rejection};
 use crate::frontend::help::full_name;
@@ -88,7 +87,7 @@ impl Advice {
         let is_mention = self.may_be_mention && name == self.words;
         match call.selected() {
             _ if is_mention => {}
-            Some(command) => drop(call.parse(command).map_err(|exit| exit.text)?),
+            Some(command) => drop(call.parse(command).map_err(|exit| exit.to_string())?),
             None if args.iter().any(|arg| arg == "help" || arg == "--help") => {}
             None => return Err("it lacks a subcommand".to_owned()),
         }
@@ -98,7 +97,8 @@ impl Advice {
 
 fn read(args: &[String]) -> Result<Call, String> {
     Call::read("bramble", args).map_err(|rejection| match rejection {
-        Rejection::Own(Exit { text, .. }) | Rejection::Etcdctl(text) => text,
+        Rejection::Own(error) => error.to_string(),
+        Rejection::Etcdctl(text) => text,
     })
 }
 

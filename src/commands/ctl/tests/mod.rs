@@ -6,9 +6,9 @@ mod tokens;
 
 use argh::ArgsInfo as _;
 
-use super::Exit;
 use super::dispatch::{Call, Rejection};
 use crate::frontend::flags::GlobalFlags;
+use crate::terminal::failure;
 
 fn read(line: &str) -> Result<Call, Rejection> {
     Call::read("bramble", &Vec::from_iter(line.split_whitespace().map(str::to_owned)))
@@ -73,6 +73,6 @@ fn flags_of_other_subcommands_are_rejected() {
             "unknown flag: --limit\nRun `bramble registry --help` for usage.",
         ),
     ] {
-        assert_eq!(read(line).err(), Some(Rejection::Own(Exit::error(error))));
+        assert_eq!(read(line).err(), Some(Rejection::Own(failure(error))));
     }
 }

@@ -6,7 +6,7 @@ use serde::{Serialize, Serializer};
 
 use crate::frontend::output::{Format, Output, padding, table_lines};
 use crate::frontend::spool::Spool;
-use crate::terminal::Exit;
+use crate::terminal::CommandError;
 
 /// The columns that are numbers in JSON. Other cells stay strings even if they look numeric.
 const NUMERIC_COLUMNS: [&str; 4] = ["revision", "writes", "bytes", "objects"];
@@ -66,7 +66,7 @@ impl Listing {
     }
 
     /// Prints one row at a time, and flushes the output.
-    pub(crate) fn show(self, out: &mut Output) -> Result<(), Exit> {
+    pub(crate) fn show(self, out: &mut Output) -> Result<(), CommandError> {
         let Listing { columns, widths, rows } = self;
         let rows = rows.into_records().map(|row| row.cells);
         match out.format {

@@ -8,7 +8,7 @@ use bramble_core::host::system_time;
 use super::super::View;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::saved_state::{Named, print_warnings};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure, misuse};
 
 /// The scheduled backups that a command's flags name.
 pub struct Backups {
@@ -19,14 +19,14 @@ pub struct Backups {
 
 impl Backups {
     /// Ignores `--at`.
-    pub fn list(view: &View, line: &CommandLine) -> Result<Backups, Exit> {
+    pub fn list(view: &View, line: &CommandLine) -> Result<Backups, CommandError> {
         let named = Named::new(
             view.backup.as_deref(),
             Selection { at: None, ..view.selection.clone() },
             line,
         )?;
         let backup::Source::Scheduled(destination) = &named.source else {
-            return Err(Exit::bad_args(
+            return Err(misuse(
                 "this command needs a directory or URL with scheduled backups. For a file, use `registry diff FILE`",
             ));
         };
@@ -38,7 +38,7 @@ impl Backups {
     }
 
     /// The chains of all members of the running cluster.
-    pub fn ancestry(&self) -> Result<Ancestry<'_>, Exit> {
+    pub fn ancestry(&self) -> Result<Ancestry<'_>, CommandError> {
         let Backups { named, timeline, .. } = self;
         let now = Selection {
             at: Some(At::Time(system_time() + Duration::from_secs(2))),
@@ -61,10 +61,7 @@ impl Backups {
             ""
         };
         let running = running.map_err(|fault| {
-            Exit::error(format!(
-                "cannot read the backups in {}: {hint}{fault}",
-                timeline.destination
-            ))
+            failure(format!("cannot read the backups in {}: {hint}{fault}", timeline.destination))
         })?;
         Ok(Ancestry::to(&running, &named.selection, &timeline.related_histories()))
     }

@@ -14,7 +14,7 @@ use super::super::source::{KeySource, Stored, compacted_meanwhile};
 use super::needs::{self, Exposure};
 use super::{Past, Version};
 use crate::client::Client;
-use crate::terminal::Exit;
+use crate::terminal::CommandError;
 
 /// The most values in one request. etcd allows 128 operations in a transaction.
 const BATCH: usize = 128;
@@ -42,7 +42,7 @@ impl Fetcher {
     }
 
     /// Returns `None` if the value has been compacted.
-    fn fetch(&self, key: String, put: &Version) -> Result<Option<Bytes>, Exit> {
+    fn fetch(&self, key: String, put: &Version) -> Result<Option<Bytes>, CommandError> {
         if put.until < self.oldest {
             return Ok(None);
         }
@@ -76,14 +76,14 @@ impl Past<'_> {
         if !put.value.is_copied()
             && let Err(exit) = self.copy_one(name, put, self.server_revision)
         {
-            self.values.fail(format!("cannot read {name}: {}", exit.text));
+            self.values.fail(format!("cannot read {name}: {}", exit));
         }
         self.values.get(&put.value)
     }
 
     /// Copies the values of the exposed objects, now and after each later write, so that a
     /// compaction during a question or a long step does not take them.
-    pub fn protect(&self, source: &mut KeySource, exposure: Exposure) -> Result<(), Exit> {
+    pub fn protect(&self, source: &mut KeySource, exposure: Exposure) -> Result<(), CommandError> {
         self.exposure.replace(exposure);
         self.copy_needed(source, 0, self.server_revision)
     }
@@ -95,7 +95,7 @@ impl Past<'_> {
         source: &mut KeySource,
         first: i64,
         required: i64,
-    ) -> Result<(), Exit> {
+    ) -> Result<(), CommandError> {
         let Some(fetcher) = &self.fetcher else { return Ok(()) };
         let exposure = self.exposure.borrow();
         let is_needed = needs::from_server(&self.versions, &exposure);
@@ -125,7 +125,7 @@ impl Past<'_> {
         source: &mut KeySource,
         batch: &[(&Name, &Version)],
         required: i64,
-    ) -> Result<(), Exit> {
+    ) -> Result<(), CommandError> {
         let handles = Vec::from_iter(batch.iter().map(|(name, put)| Stored::OnServer {
             key: name.key(&self.view.prefix).into(),
             revision: put.until,
@@ -143,7 +143,7 @@ impl Past<'_> {
         Ok(())
     }
 
-    fn copy_one(&self, name: &Name, put: &Version, required: i64) -> Result<(), Exit> {
+    fn copy_one(&self, name: &Name, put: &Version, required: i64) -> Result<(), CommandError> {
         let Some(fetcher) = &self.fetcher else { return Ok(()) };
         match fetcher.fetch(name.key(&self.view.prefix), put)? {
             Some(value) if crc32c(&value) == put.value.checksum => {

@@ -47,7 +47,7 @@ use super::replay::Until;
 use super::source::{KeySource, Keys, Write};
 use crate::frontend::saved_state::print_warnings;
 use crate::terminal::progress::with_progress;
-use crate::terminal::{self, Exit};
+use crate::terminal::{self, CommandError, failure};
 pub use backups::Backups;
 pub use clock::Clock;
 use fetch::Fetcher;
@@ -136,7 +136,7 @@ impl<'v> Past<'v> {
     }
 
     /// Adds the server's key history, or its writes since the last call.
-    pub fn read_server(&mut self, server: &mut KeySource) -> Result<(), Exit> {
+    pub fn read_server(&mut self, server: &mut KeySource) -> Result<(), CommandError> {
         let keys = match self.scope {
             Scope::DatesUpTo(_) => {
                 Keys::under(&format!("{}kube-system/", names::path("leases", &self.view.prefix)))
@@ -146,7 +146,7 @@ impl<'v> Past<'v> {
         let known = self.server_revision;
         let last = server.revision(&self.view.path)?;
         if last < known {
-            return Err(Exit::error(
+            return Err(failure(
                 "the store has gone back to an earlier revision: run the command again",
             ));
         }
@@ -186,7 +186,7 @@ impl<'v> Past<'v> {
         backups: &Backups,
         since: Option<At>,
         server: Option<&mut KeySource>,
-    ) -> Result<Relation, Exit> {
+    ) -> Result<Relation, CommandError> {
         let end = self.values.end();
         let span_count = self.ephemeral_spans.len();
         let before = (self.versions.clone(), self.clock.clone(), self.server_revision);
@@ -203,7 +203,7 @@ impl<'v> Past<'v> {
     }
 
     /// Returns `at`, or the revision that the operator chooses if it fits several.
-    pub fn settle(&self, at: At) -> Result<At, Exit> {
+    pub fn settle(&self, at: At) -> Result<At, CommandError> {
         let Located { last, mut rivals, .. } = self.clock.locate(at);
         if rivals.is_empty() {
             return Ok(at);
@@ -269,7 +269,7 @@ impl<'v> Past<'v> {
         }
     }
 
-    fn add_chains(&mut self, backups: &Backups, since: Option<At>) -> Result<(), Exit> {
+    fn add_chains(&mut self, backups: &Backups, since: Option<At>) -> Result<(), CommandError> {
         let ancestry = backups.ancestry()?;
         let after = since.map_or(0, |since| backups.revision_before(&ancestry, since));
         let mut has_read_one = false;
@@ -306,8 +306,8 @@ impl<'v> Past<'v> {
         }
         if !has_read_one {
             let unusable =
-                || Exit::error(format!("no backup in {} is usable", backups.timeline.destination));
-            return Err(locked.pop().map_or_else(unusable, Exit::from));
+                || failure(format!("no backup in {} is usable", backups.timeline.destination));
+            return Err(locked.pop().map_or_else(unusable, CommandError::from));
         }
         print_warnings(&Vec::from_iter(
             locked.iter().map(|fault| format!("skipped a backup: {fault}")),
@@ -360,7 +360,7 @@ impl<'v> Past<'v> {
         Ok(())
     }
 
-    fn add_write(&mut self, Write { kv, .. }: &Write) -> Result<(), Exit> {
+    fn add_write(&mut self, Write { kv, .. }: &Write) -> Result<(), CommandError> {
         Ok(self.add(&Row {
             key: &kv.key,
             revision: kv.mod_revision,
@@ -420,12 +420,12 @@ impl<'v> Past<'v> {
 }
 
 /// Asks which of `revisions` is meant by `at`. Without an operator, the error names them.
-fn choose_revision(view: &View, at: At, revisions: &[i64]) -> Result<At, Exit> {
+fn choose_revision(view: &View, at: At, revisions: &[i64]) -> Result<At, CommandError> {
     let problem = at.describe_ambiguity();
     let hint = "`bramble registry diff FROM TO` shows the writes between two";
     if view.is_unattended || !stdin().is_terminal() {
         let listed = Vec::from_iter(revisions.iter().map(i64::to_string)).join(" or ");
-        return Err(Exit::error(format!("{problem}. In its place, name {listed}. {hint}")));
+        return Err(failure(format!("{problem}. In its place, name {listed}. {hint}")));
     }
     print_warnings(&[format!("{problem}. {hint}")]);
     for (index, revision) in revisions.iter().enumerate() {

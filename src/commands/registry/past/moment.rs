@@ -11,10 +11,10 @@ use super::super::source::KeySource;
 use super::{Backups, Past, Scope, choose_revision};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::saved_state::{Named, print_warnings};
-use crate::terminal::Exit;
+use crate::terminal::CommandError;
 use crate::terminal::progress::with_progress;
 
-pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<KeySource, Exit> {
+pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<KeySource, CommandError> {
     if !view.names_backups()
         && let Some(server) = on_server(view, &mut at, line)?
     {
@@ -69,15 +69,19 @@ pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<KeySource, Ex
 }
 
 /// Turns the failure of one `place` into a warning, because another may have the state.
-fn tolerate<T>(searched: Result<Option<T>, Exit>, place: &str) -> Option<T> {
+fn tolerate<T>(searched: Result<Option<T>, CommandError>, place: &str) -> Option<T> {
     searched.unwrap_or_else(|exit| {
-        print_warnings(&[format!("{place} is not searched: {}", exit.text)]);
+        print_warnings(&[format!("{place} is not searched: {}", exit)]);
         None
     })
 }
 
 /// `at` becomes a revision if the operator has had to choose one.
-fn on_server(view: &View, at: &mut At, line: &CommandLine) -> Result<Option<KeySource>, Exit> {
+fn on_server(
+    view: &View,
+    at: &mut At,
+    line: &CommandLine,
+) -> Result<Option<KeySource>, CommandError> {
     let mut past = Past::new(view, Scope::DatesUpTo(*at));
     let mut read = || {
         let Some(mut source) = view.present(line)? else { return Ok(None) };
@@ -103,7 +107,7 @@ fn on_server(view: &View, at: &mut At, line: &CommandLine) -> Result<Option<KeyS
 
 /// Finds a revision that is closer to `at` than the `saved` state, unless a restore has rewound
 /// that state. Otherwise it returns `at`.
-fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<At, Exit> {
+fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<At, CommandError> {
     let end = saved.end().revision;
     let mut past = Past::new(view, Scope::DatesUpTo(at));
     let read = backups.ancestry().and_then(|ancestry| {
@@ -149,7 +153,7 @@ fn in_next_backup(
     view: &View,
     backups: &Backups,
     revision: i64,
-) -> Result<Option<KeySource>, Exit> {
+) -> Result<Option<KeySource>, CommandError> {
     let later = backups
         .ancestry()?
         .chains

@@ -6,7 +6,7 @@ use bramble_core::backup::{At, Selection};
 use super::super::lookup::ObjectArgs;
 use super::super::{View, names};
 use super::mistakes::Query;
-use crate::terminal::{Consent, Exit};
+use crate::terminal::{CommandError, Consent, misuse};
 
 /// Bring deleted or terminating Kubernetes objects back. Without a name, list the last day's
 /// deletions to choose from.
@@ -70,9 +70,9 @@ impl Undo {
         }
     }
 
-    pub(super) fn query(&self) -> Result<Query<'_>, Exit> {
+    pub(super) fn query(&self) -> Result<Query<'_>, CommandError> {
         let usage = || {
-            Exit::bad_args(
+            misuse(
                 "name what to undo: -n NAMESPACE, KIND [NAMESPACE/]NAME, or one --since MOMENT. `bramble undo` lists the deletions",
             )
         };

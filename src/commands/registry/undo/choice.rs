@@ -12,7 +12,7 @@ use super::{UndoCommand, command_lines, deletions, first_revision, report};
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
-use crate::terminal::{self, CommandError, Exit, Result, failure, print_lines};
+use crate::terminal::{self, CommandError, Result, failure, print_lines};
 
 /// The mistake to undo.
 pub struct Choice {
@@ -32,7 +32,7 @@ impl UndoCommand<'_> {
     fn read_backups(&mut self, backups: &Backups, since: Option<At>) -> Result<bool> {
         let past = &mut self.cluster.past;
         let read = match past.read_backups(backups, since, Some(&mut self.source)) {
-            Ok(Relation::OtherStore) => Err(Exit::error(format!(
+            Ok(Relation::OtherStore) => Err(failure(format!(
                 "the backups in {} are not those of the running store",
                 backups.timeline.destination
             ))),

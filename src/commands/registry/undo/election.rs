@@ -39,7 +39,7 @@ use super::formats::encode_at;
 use super::write::{MIN_TIMEOUT, guarded_put, has_revision, unique_name};
 use crate::board::model::k3s::keyring::Keyring;
 use crate::client::Client;
-use crate::terminal::{Exit, Result, failure};
+use crate::terminal::{CommandError, Result, failure};
 
 /// The Lease's duration while an undo holds it, and so the time after which it is free if the undo
 /// is killed.
@@ -160,7 +160,7 @@ impl Lease {
     fn update(
         &mut self,
         decide: &dyn Fn(&Value) -> Option<(String, u64)>,
-    ) -> Result<Option<Value>, Exit> {
+    ) -> Result<Option<Value>, CommandError> {
         for _ in 0..MAX_ATTEMPTS {
             let read = RangeRequest { key: self.key.clone().into(), ..RangeRequest::default() };
             let stored =
@@ -173,13 +173,13 @@ impl Lease {
             // The API server reads only this precision.
             lease["spec"]["renewTime"] = timestamp(system_time(), 6).into();
             let value = encode_at(&self.keyring, &self.key, lease.clone(), &stored.value)
-                .map_err(Exit::error)?;
+                .map_err(failure)?;
             let write =
                 guarded_put(vec![has_revision(&self.key, stored.mod_revision)], &self.key, value);
             if self.client.call_blocking(&write, Some(MIN_TIMEOUT))?.succeeded {
                 return Ok(Some(lease));
             }
         }
-        Err(Exit::error(format!("other clients keep changing {}", lease_name())))
+        Err(failure(format!("other clients keep changing {}", lease_name())))
     }
 }

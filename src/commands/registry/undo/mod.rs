@@ -77,7 +77,7 @@ use crate::board::operation::{self, Invocation, Kind, pending};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
-use crate::terminal::{self, Consent, Exit, Plan, Question, Result, failure, print_lines};
+use crate::terminal::{self, CommandError, Consent, Plan, Question, Result, failure, print_lines};
 pub use args::Undo;
 use choice::Choice;
 use cluster::Cluster;
@@ -88,7 +88,7 @@ use plan::UndoPlan;
 use refill::Refills;
 
 impl Run for Undo {
-    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+    fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let mut query = self.query()?;
         let is_direct = query.has_name() || self.consent().yes;
         if is_direct {

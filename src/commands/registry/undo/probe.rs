@@ -18,7 +18,7 @@ use super::super::source::KeySource;
 use super::server;
 use super::write::{MIN_TIMEOUT, guarded_put, unique_name};
 use crate::board::model::k3s::keyring::Key;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
 /// The collector has several workers, and a new one queues its objects in any order. So the first
 /// probe can overtake an object.
@@ -45,7 +45,7 @@ impl CollectorProbe {
         source: &mut KeySource,
         prefix: &str,
         lease_key: &Key,
-    ) -> Result<(), Exit> {
+    ) -> Result<(), CommandError> {
         if let Some(key) = &self.pending {
             if !source.get(key, 0)?.kvs.is_empty() {
                 return Ok(());
@@ -69,7 +69,7 @@ impl CollectorProbe {
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
         let key = Name::new("leases", "kube-system", &name).key(prefix);
         let value = lease_key.wrap(&key, lease.to_string().as_bytes());
-        let value = value.ok_or_else(|| Exit::error("cannot encrypt a Lease"))?;
+        let value = value.ok_or_else(|| failure("cannot encrypt a Lease"))?;
         let request = guarded_put(Vec::new(), &key, value);
         server(source).session.client.call_blocking(&request, Some(MIN_TIMEOUT))?;
         self.pending = Some(key);

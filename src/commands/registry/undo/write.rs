@@ -24,7 +24,7 @@ use super::cluster::Cluster;
 use super::plan::UndoStep;
 use crate::client::{CallId, Connection, Failure, Method, block_on, timeout_after};
 use crate::frontend::session::Session;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, failure};
 
 const MAX_CALLS_IN_FLIGHT: usize = 64;
 const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
@@ -38,12 +38,10 @@ pub fn write(
     cluster: &Cluster<'_>,
     steps: &[&UndoStep<'_>],
     written: &mut BTreeSet<Name>,
-) -> Result<bool, Exit> {
+) -> Result<bool, CommandError> {
     let timeout = session.timeout.max(MIN_TIMEOUT);
-    let connection = session
-        .client
-        .connected()
-        .ok_or_else(|| Exit::error("the connection to the store is lost"))?;
+    let connection =
+        session.client.connected().ok_or_else(|| failure("the connection to the store is lost"))?;
     let mut unsent = steps.iter();
     let mut in_flight: VecDeque<(CallId, &UndoStep<'_>)> = VecDeque::new();
     let mut bytes = 0;
@@ -113,8 +111,8 @@ fn comparison(
     }
 }
 
-fn unwritten(step: &UndoStep<'_>, failure: &Failure) -> Exit {
-    Exit::error(format!("cannot write {}: {failure}", step.name))
+fn unwritten(step: &UndoStep<'_>, cause: &Failure) -> CommandError {
+    failure(format!("cannot write {}: {cause}", step.name))
 }
 
 async fn has_succeeded(connection: &mut Connection, call: CallId) -> Result<bool, Failure> {
