@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::error::{Fault, Verdict};
+use crate::error::{Fault, IoContext as _, Verdict};
 
 /// The name of the directory that holds the store.
 pub(crate) const MEMBER: &str = "member";
@@ -192,7 +192,7 @@ impl DataDir {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
             _ => sync_parent(&path),
         }
-        .map_err(|error| Fault::io("create", &path, &error))
+        .at("create", &path)
     }
 
     /// Durably removes `marker`, if it exists.
@@ -200,9 +200,7 @@ impl DataDir {
         let path = self.marker(marker);
         match fs::remove_file(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed
-                .and_then(|()| sync_parent(&path))
-                .map_err(|error| Fault::io("remove", &path, &error)),
+            removed => removed.and_then(|()| sync_parent(&path)).at("remove", &path),
         }
     }
 }

@@ -328,6 +328,24 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
+/// Gives an I/O error its operation and its path.
+#[doc(hidden)]
+pub trait IoContext<T> {
+    /// Turns an error into [`Fault::io`].
+    ///
+    /// # Errors
+    ///
+    /// That fault.
+    fn at(self, operation: &str, path: &Path) -> Result<T, Fault>;
+}
+
+impl<T> IoContext<T> for io::Result<T> {
+    #[inline]
+    fn at(self, operation: &str, path: &Path) -> Result<T, Fault> {
+        self.map_err(|error| Fault::io(operation, path, &error))
+    }
+}
+
 /// Whether the error means that the disk or the user's quota is full. Such an operation can be
 /// retried, and is not a fault.
 pub fn is_no_space(error: &io::Error) -> bool {

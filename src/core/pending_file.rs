@@ -5,7 +5,7 @@ use std::io::{self, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 
 /// Suffix of a file that is still being written. etcdctl uses the same.
 pub(crate) const PARTIAL_SUFFIX: &str = ".part";
@@ -46,7 +46,7 @@ impl PendingFile {
         mode: u32,
     ) -> Result<PendingFile, Fault> {
         let mut file = PendingFile::open(destination, mode)?;
-        file.write_all(contents).map_err(|error| Fault::io("write", destination, &error))?;
+        file.write_all(contents).at("write", destination)?;
         Ok(file)
     }
 
@@ -56,17 +56,16 @@ impl PendingFile {
         {
             return Err(not_a_file(destination));
         }
-        crate::host::check_claim(destination)
-            .map_err(|error| Fault::io("create", destination, &error))?;
+        crate::host::check_claim(destination).at("create", destination)?;
         let mut path = destination.to_owned();
         path.as_mut_os_string().push(PARTIAL_SUFFIX);
         if let Ok(leftover) = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path)
         {
             lock(&leftover, &path)?;
-            fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error))?;
+            fs::remove_file(&path).at("remove", &path)?;
         }
         let file = File::options().read(true).write(true).create_new(true).mode(mode).open(&path);
-        let file = file.map_err(|error| Fault::io("create", &path, &error))?;
+        let file = file.at("create", &path)?;
         lock(&file, &path)?;
         Ok(PendingFile {
             file,
@@ -84,7 +83,7 @@ impl PendingFile {
 
     /// Makes the contents durable.
     pub fn sync(&self) -> Result<(), Fault> {
-        self.file.sync_all().map_err(|error| Fault::io("sync", &self.path, &error))
+        self.file.sync_all().at("sync", &self.path)
     }
 
     /// Syncs the file, and rewinds it to be read from the medium. On SMB, its lock would fail a
@@ -92,7 +91,7 @@ impl PendingFile {
     pub(crate) fn read_back(&self) -> Result<&File, Fault> {
         self.sync()?;
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
-        (&self.file).rewind().map_err(|error| Fault::io("read", &self.path, &error))?;
+        (&self.file).rewind().at("read", &self.path)?;
         Ok(&self.file)
     }
 
@@ -109,8 +108,7 @@ impl PendingFile {
     }
 
     fn rename(&mut self) -> Result<(), Fault> {
-        fs::rename(&self.path, &self.destination)
-            .map_err(|error| Fault::io("rename", &self.path, &error))?;
+        fs::rename(&self.path, &self.destination).at("rename", &self.path)?;
         self.is_committed = true;
         Ok(())
     }

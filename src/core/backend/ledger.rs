@@ -30,7 +30,7 @@ use super::page_reader::PageReader;
 use super::prefetch::Prefetch;
 use super::summary::{StaleSeal, Summary};
 use super::table::{Table, checksum_fault, verify_checksum};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use sums::{PageSums, Recorder};
 
 pub(super) use guard::WriteGuard;
@@ -84,7 +84,7 @@ impl PageLedger {
     /// Verifies the meta pages, all branch pages, the free list, and the tables before the rows of
     /// the file at `path`. Faults call it `name`.
     pub fn open(path: &Path, name: &Path, head: Option<&Head>) -> Result<PageLedger, Fault> {
-        let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
+        let file = File::open(path).at("open", path)?;
         let ledger = PageLedger::new(file, name, &|found, meta| found.expected(meta, head))?;
         head.map_or(Ok(()), |head| ledger.check_is_not_behind(head))?;
         Ok(ledger)
@@ -93,7 +93,7 @@ impl PageLedger {
     /// The ledger of the new, empty file at `path`, whose commits are verified together by
     /// [`PageLedger::verify`].
     pub fn for_building(path: &Path, name: &Path) -> Result<PageLedger, Fault> {
-        let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
+        let file = File::open(path).at("open", path)?;
         let ledger = PageLedger::new(file, name, &|_, _| Ok(Some(Digest::default())))?;
         ledger.last().phase = Phase::Building;
         Ok(ledger)
@@ -333,7 +333,7 @@ impl PageLedger {
     }
 
     fn inode(&self) -> Result<u64, Fault> {
-        Ok(self.file.metadata().map_err(|e| Fault::io("stat", &self.path, &e))?.ino())
+        Ok(self.file.metadata().at("stat", &self.path)?.ino())
     }
 
     fn source(&self) -> PageReader<'_> {

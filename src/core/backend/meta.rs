@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 
 const WORD: usize = size_of::<usize>();
 /// Size of a page header: the page number, two bytes of padding, two of flags, and four that depend
@@ -227,15 +227,11 @@ pub(super) fn page_sizes() -> impl Iterator<Item = u64> {
 /// file can be valid: pages that were never written are never read. Pages that were truncated read
 /// as zeros, which is reported as corruption.
 pub(super) fn extend_to_mapped_length(path: &Path) -> Result<(), Fault> {
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(path)
-        .map_err(|e| Fault::io("open", path, &e))?;
+    let file = OpenOptions::new().read(true).write(true).open(path).at("open", path)?;
     let needed = Meta::newest(path, &file)?.mapped_bytes();
-    let len = file.metadata().map_err(|e| Fault::io("stat", path, &e))?.len();
+    let len = file.metadata().at("stat", path)?.len();
     if len < needed {
-        file.set_len(needed).map_err(|e| Fault::io("extend", path, &e))?;
+        file.set_len(needed).at("extend", path)?;
     }
     Ok(())
 }

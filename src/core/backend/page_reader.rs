@@ -11,7 +11,7 @@ use rustix::buffer::spare_capacity;
 
 use super::meta::PAGE_HEADER;
 use super::page::overflow_pages;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::ReadAhead;
 
 /// An open checkpoint file.
@@ -33,7 +33,7 @@ impl<'a> PageReader<'a> {
 
     /// The length in bytes.
     pub fn len(&self) -> Result<u64, Fault> {
-        let len = self.file.metadata().map_err(|e| Fault::io("stat", self.path, &e))?.len();
+        let len = self.file.metadata().at("stat", self.path)?.len();
         Ok(len.max(self.head.len() as u64))
     }
 

@@ -16,7 +16,7 @@ use std::path::{Component, Path, PathBuf};
 use bytes::{Buf, BufMut};
 use tempfile::NamedTempFile;
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::crc32c::crc32c;
 use crate::host::inherit_owner;
 use crate::pending_file::{parent, sync_dir};
@@ -110,7 +110,7 @@ impl Attachment {
             file.as_file().sync_all()?;
             Ok(file.persist_noclobber(target).map(drop)?)
         };
-        write().map_err(|error| Fault::io("write", target, &error))?;
+        write().at("write", target)?;
         created.into_iter().chain([target]).try_for_each(|path| sync_dir(parent(path)))
     }
 }
@@ -144,8 +144,7 @@ impl Attachments {
                 path.components().any(|component| component == Component::ParentDir);
             let absolute =
                 if has_parent_step { path.canonicalize() } else { std::path::absolute(path) };
-            let absolute: PathBuf =
-                absolute.map_err(|error| Fault::io("attach", path, &error))?.components().collect();
+            let absolute: PathBuf = absolute.at("attach", path)?.components().collect();
             attachments.add_tree(&absolute, 0)?;
         }
         Ok(attachments)
@@ -233,7 +232,7 @@ impl Attachments {
             file.as_file().sync_all()?;
             Ok(file.persist(path).map(drop)?)
         };
-        write().map_err(|error| Fault::io("write", path, &error))?;
+        write().at("write", path)?;
         sync_dir(dir)
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::names::{BackupFile, probe_name};
 use super::watchdog::{bounded, bounded_each};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::go::format_bytes;
 use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
 use crate::pending_file::{PARTIAL_SUFFIX, parent, sync_dir};
@@ -98,7 +98,7 @@ fn names(dir: &Path) -> Result<Vec<String>, Fault> {
 
 /// Opens a file, whose reads are [`bounded`] and come from the medium.
 pub fn open(path: &Path) -> Result<impl Read + use<>, Fault> {
-    let file = access(path, open_uncached).map_err(|error| Fault::io("open", path, &error))?;
+    let file = access(path, open_uncached).at("open", path)?;
     Ok(BoundedFile(Arc::new(file)))
 }
 
@@ -123,7 +123,7 @@ impl Read for BoundedFile {
 }
 
 pub fn remove(path: &Path) -> Result<(), Fault> {
-    fs::remove_file(path).map_err(|error| Fault::io("remove", path, &error))
+    fs::remove_file(path).at("remove", path)
 }
 
 /// A directory, and the bytes that backups must leave free in it. The default reserves nothing.

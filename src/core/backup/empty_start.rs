@@ -23,7 +23,7 @@ use super::timeline::read_headers;
 use super::watchdog::run_until_hung;
 use crate::config::{Backups, Config, PACKAGED_BACKUP_DIR};
 use crate::data_dir::{DataDir, Marker};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, OsDisk};
 use crate::pending_file::sync_dir;
 use crate::server::Setup;
@@ -66,7 +66,7 @@ pub fn check_empty_start(config: &Config) -> Result<(), Fault> {
 fn await_restore(dirs: &DataDir) -> Result<(), Fault> {
     let staging = dirs.staging();
     if !staging.exists() {
-        OsDisk.create_dir(&staging).map_err(|error| Fault::io("create", &staging, &error))?;
+        OsDisk.create_dir(&staging).at("create", &staging)?;
         // A power cut must not keep the marker and lose this directory.
         sync_dir(&dirs.root)?;
     }

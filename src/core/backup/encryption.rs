@@ -14,7 +14,7 @@ use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
 
 use super::open_error::OpenError;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::text_file;
 
 /// The first bytes of an encrypted file.
@@ -222,7 +222,7 @@ fn read_identity_file(path: &Path) -> Result<String, Fault> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_IDENTITY_BYTES).read_to_end(&mut bytes))
-        .map_err(|error| Fault::io("read the identity file", path, &error))?;
+        .at("read the identity file", path)?;
     // A password manager may have added spaces, which the library rejects.
     let trimmed: String =
         text_file::decode(&bytes).lines().flat_map(|line| [line.trim(), "\n"]).collect();

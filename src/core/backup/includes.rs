@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::attachments::{Attachment, Attachments};
 use crate::config::Include;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 
 /// Returns the files in `copy` and `includes`, and a warning for each that is left out. A backup
 /// without them is better than none.
@@ -32,7 +32,7 @@ pub fn read(copy: &Path, includes: &[Include]) -> (Attachments, Vec<String>) {
 }
 
 fn read_one(Include { path, source }: &Include) -> Result<Vec<Attachment>, Fault> {
-    let source = source.canonicalize().map_err(|error| Fault::io("read", source, &error))?;
+    let source = source.canonicalize().at("read", source)?;
     let files = Attachments::collect(std::slice::from_ref(&source))?;
     // A credential whose file is missing arrives as its fallback, a newline.
     if files.iter().all(|file| file.contents().trim_ascii().is_empty()) {

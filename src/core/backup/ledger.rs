@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::destination::Destination;
 use super::lineage::{Lineage, Origin};
 use super::names::BackupFile;
-use crate::error::Fault;
+use crate::error::IoContext as _;
 use crate::pending_file::PendingFile;
 use crate::server::{MAX_SKIPS, Skip};
 
@@ -214,8 +214,7 @@ impl Ledger {
     pub fn save(&self) {
         let write = || {
             let mut file = PendingFile::create(&self.path)?;
-            file.write_all(crate::json::to_string(self).as_bytes())
-                .map_err(|error| Fault::io("write", &self.path, &error))?;
+            file.write_all(crate::json::to_string(self).as_bytes()).at("write", &self.path)?;
             file.commit()
         };
         if let Err(fault) = write() {

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::pending_file::PendingFile;
 use crate::server::offline::check_stopped;
 
@@ -63,8 +63,7 @@ impl Requests {
     pub(crate) fn answer(&self, outcome: Result<&str, &Fault>) {
         let json = crate::json::to_string(&outcome.map_err(Fault::to_string));
         let write = |mut file: PendingFile| {
-            file.write_all(json.as_bytes())
-                .map_err(|error| Fault::io("write", &self.result, &error))?;
+            file.write_all(json.as_bytes()).at("write", &self.result)?;
             file.commit()
         };
         if let Err(fault) = PendingFile::create(&self.result).and_then(write) {

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::{DataDir, FIXTURES, MEMBER, RESTORED};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, Host, OsDisk};
 use crate::pending_file::{lock, parent, sync_dir};
 use crate::server::offline::{check_stopped, check_wal_dir_stopped};
@@ -60,11 +60,8 @@ impl Staging {
     /// Locks the data directory, removes the remains of an interrupted attempt, and creates the
     /// staging directory.
     pub fn create(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Staging, Fault> {
-        let absolute = |dir: &Path| {
-            std::path::absolute(dir).map_err(|error| Fault::io("resolve", dir, &error))
-        };
-        let create =
-            |dir: &Path| OsDisk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error));
+        let absolute = |dir: &Path| std::path::absolute(dir).at("resolve", dir);
+        let create = |dir: &Path| OsDisk.create_dir(dir).at("create", dir);
         Staging::check_target(data_dir, wal_dir)?;
         let data = absolute(data_dir)?;
         let dirs = DataDir::at(&data);
@@ -80,7 +77,7 @@ impl Staging {
             .map(Path::to_owned)
             .collect();
         create(&data)?;
-        let dir = File::open(&data).map_err(|error| Fault::io("open", &data, &error))?;
+        let dir = File::open(&data).at("open", &data)?;
         lock(&dir, data_dir)?;
         check_empty("data-dir", data_dir)?;
         let is_retry = member.exists();
@@ -88,7 +85,7 @@ impl Staging {
             if is_recorded(&data, &wal) {
                 Wal::remove(&Host::real(), &wal)?;
             }
-            remove_contents(&member).map_err(|error| Fault::io("empty", &member, &error))?;
+            remove_contents(&member).at("empty", &member)?;
         }
         let staging = Staging {
             data_dir: data,
@@ -118,26 +115,24 @@ impl Staging {
         let write = |mut file: File| {
             file.write_all(self.wal.as_os_str().as_bytes()).and_then(|()| file.sync_all())
         };
-        File::create(&path).and_then(write).map_err(|error| Fault::io("write", &path, &error))?;
+        File::create(&path).and_then(write).at("write", &path)?;
         sync_dir(&self.member)
     }
 
     /// Renames the staging directory to `member`, durably.
     pub fn commit(mut self) -> Result<(), Fault> {
         // The operator restores as root, but the service runs as the owner of the data directory.
-        let owner = fs::metadata(&self.data_dir)
-            .map_err(|error| Fault::io("stat", &self.data_dir, &error))?;
+        let owner = fs::metadata(&self.data_dir).at("stat", &self.data_dir)?;
         if rustix::process::geteuid().is_root() && owner.uid() != 0 {
             for dir in [&self.wal, &self.member] {
                 let changed = dir.canonicalize().and_then(|dir| chown_tree(&dir, &owner));
-                changed.map_err(|error| Fault::io("change the owner of", dir, &error))?;
+                changed.at("change the owner of", dir)?;
             }
         }
         sync_dir(&self.member)?;
         self.created.iter().try_for_each(|dir| sync_dir(parent(dir)))?;
         // This fails if a server has created `member` meanwhile.
-        fs::rename(&self.member, DataDir::at(&self.data_dir).member)
-            .map_err(|error| Fault::io("rename", &self.member, &error))?;
+        fs::rename(&self.member, DataDir::at(&self.data_dir).member).at("rename", &self.member)?;
         self.is_committed = true;
         sync_dir(&self.data_dir)
     }

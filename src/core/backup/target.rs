@@ -16,7 +16,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::encoder::{Encoder, Encoding};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::pending_file::{PendingFile, parent};
 use crate::server::offline::member_of_checkpoint;
 
@@ -88,7 +88,7 @@ impl Target {
             Target::Stdout(file) | Target::Stream(file)
                 if file.metadata().is_ok_and(|metadata| metadata.is_file()) =>
             {
-                file.sync_all().map_err(|error| Fault::io("sync", path, &error))
+                file.sync_all().at("sync", path)
             }
             Target::Stdout(_) | Target::Stream(_) => Ok(()),
         }
@@ -126,21 +126,17 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     /// Starts writing to `target`, which was opened from `path`.
     pub fn new(target: Target, path: &Path, encoding: &Encoding) -> Result<SnapshotWriter, Fault> {
-        let encoder =
-            Encoder::new(target, encoding).map_err(|error| Fault::io("write", path, &error))?;
+        let encoder = Encoder::new(target, encoding).at("write", path)?;
         Ok(SnapshotWriter { encoder, path: path.to_owned() })
     }
 
     /// Appends bytes of the snapshot.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        self.encoder.write_all(bytes).map_err(|error| Fault::io("write", &self.path, &error))
+        self.encoder.write_all(bytes).at("write", &self.path)
     }
 
     /// Completes the output. A file becomes durable under its final name.
     pub fn commit(self) -> Result<(), Fault> {
-        self.encoder
-            .finish()
-            .map_err(|error| Fault::io("write", &self.path, &error))?
-            .commit(&self.path)
+        self.encoder.finish().at("write", &self.path)?.commit(&self.path)
     }
 }

@@ -18,7 +18,7 @@ use jiff::tz::TimeZone;
 
 use super::format::timestamp;
 use crate::config::LogRotation;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 
 /// The shape of a timestamp in a file name. Each `0` stands for a digit.
 const TIMESTAMP: &[u8] = b"0000-00-00T00-00-00.000";
@@ -84,7 +84,7 @@ impl Backups {
             .filter(|_| max_age_days > 0)
             .map(|cutoff| self.timestamp(cutoff))
             .unwrap_or_default();
-        let times = self.list().map_err(|error| Fault::io("list", &self.dir, &error))?;
+        let times = self.list().at("list", &self.dir)?;
         let mut outcome = Ok(());
         // Oldest first, so that deletion frees the space that compression needs.
         for (at, time) in times.iter().enumerate() {
@@ -95,7 +95,7 @@ impl Backups {
             } else if compress && plain.exists() {
                 let compressed = write_gzip(&plain, &gzip, between_chunks)
                     .inspect_err(|_| _ = fs::remove_file(&gzip));
-                let compressed = compressed.map_err(|error| Fault::io("compress", &plain, &error));
+                let compressed = compressed.at("compress", &plain);
                 outcome = outcome.and(compressed.and_then(|()| remove(&plain)));
             }
         }

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use log::{LevelFilter, Metadata, Record};
 
 use crate::config::{self, LogRotation, lossless};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host;
 use console::Console;
 use rotation::RotatingFile;
@@ -99,7 +99,7 @@ impl Output {
                         .open(&path)
                         .map(|file| Output::File(Mutex::new(file))),
                 };
-                output.map_err(|e| Fault::io("open the log file", &path, &e))
+                output.at("open the log file", &path)
             }
         }
     }

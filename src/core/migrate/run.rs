@@ -17,7 +17,7 @@ use super::target::Target;
 use crate::backup::{Identities, Ledger, Progress, Staging, new_cluster, scratch_dir};
 use crate::config::Config;
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::pending_file::sync_dir;
 use crate::server::offline::{LoadedCheckpoint, StoppedMember, check_stopped};
 use crate::wal::Identity;
@@ -199,7 +199,7 @@ fn verify_and_commit(
     let path = DataDir::of_member(&staging.member).migration_origin();
     let written = File::create(&path)
         .and_then(|mut file| file.write_all(origin).and_then(|()| file.sync_all()));
-    written.map_err(|error| Fault::io("write", &path, &error))?;
+    written.at("write", &path)?;
     staging.commit()?;
     Ok(outcome)
 }

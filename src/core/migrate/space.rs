@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::go::format_bytes;
 use crate::host::{existing_ancestor, free_bytes};
 use crate::server::MAX_32_BIT_QUOTA;
@@ -56,11 +56,9 @@ pub(super) struct Space {
 impl Space {
     /// Reads the free space of the file system of `dir`, which need not exist.
     pub fn measure(dir: &Path, quota: Option<u64>) -> Result<Space, Fault> {
-        let absolute =
-            std::path::absolute(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
+        let absolute = std::path::absolute(dir).at("resolve", dir)?;
         let existing = existing_ancestor(&absolute).unwrap_or(&absolute);
-        let free_bytes = free_bytes(existing)
-            .map_err(|error| Fault::io("read the free space of", existing, &error))?;
+        let free_bytes = free_bytes(existing).at("read the free space of", existing)?;
         Ok(Space { dir: existing.to_owned(), free_bytes, quota })
     }
 

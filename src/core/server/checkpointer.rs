@@ -15,7 +15,7 @@ use super::storage::checkpoint::CheckpointBatch;
 use super::storage::damaged::DamagedFiles;
 use crate::backend::{Backend, WriteError};
 use crate::data_dir::Marker;
-use crate::error::{Error, Fault, FaultKind, Remedy, is_no_space};
+use crate::error::{Error, Fault, FaultKind, IoContext as _, Remedy, is_no_space};
 use crate::host;
 use crate::metrics;
 use crate::mvcc;
@@ -122,8 +122,7 @@ fn discard_checkpoint(shared: &Shared) -> Result<(), Fault> {
     if dirs.is_wal_separate() && shared.storage.check_space_for_wal().is_err() {
         return Ok(());
     }
-    let remove =
-        |()| std::fs::remove_file(&dirs.db).map_err(|error| Fault::io("remove", &dirs.db, &error));
+    let remove = |()| std::fs::remove_file(&dirs.db).at("remove", &dirs.db);
     if let Err(fault) = dirs.set(Marker::Discarded).and_then(remove) {
         log::warn!(error:% = fault; "cannot delete the checkpoint to make room");
         return dirs.clear(Marker::Discarded).map(drop);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::data_dir::DataDir;
-use crate::error::{Fault, is_no_space};
+use crate::error::{Fault, IoContext as _, is_no_space};
 use crate::host::{Disk, crc32c};
 
 use super::segment::u32_at;
@@ -68,7 +68,7 @@ impl LastExit {
         let path = DataDir::of_member(dir).boot_marker();
         let file = match disk.open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LastExit::Harmless),
-            opened => opened.map_err(|error| Fault::io("open", &path, &error))?,
+            opened => opened.at("open", &path)?,
         };
         if file.len().is_ok_and(|len| len == 0) {
             return Ok(LastExit::Harmless);

@@ -15,7 +15,7 @@ use flate2::Compression;
 use flate2::bufread::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, File, crc32c};
 
 use super::frame::{self, Kind};
@@ -139,20 +139,20 @@ pub(super) fn open_either(
 pub(super) fn settle(disk: &dyn Disk, dir: &Path, sequence: u64) -> Result<Option<u64>, Fault> {
     let path = Name::Folded(sequence).path(dir);
     let original = Name::Segment(sequence).path(dir);
-    let remove = |path: &Path| disk.remove(path).map_err(|error| Fault::io("remove", path, &error));
-    let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
+    let remove = |path: &Path| disk.remove(path).at("remove", path);
+    let file = disk.open(&path).at("open", &path)?;
     if disk.open(&original).is_ok() {
         // A killed process may have left the copy in the page cache only.
         let synced =
             file.sync_data().and_then(|()| file.drop_cache()).and_then(|()| disk.sync_dir(dir));
-        synced.map_err(|error| Fault::io("sync", &path, &error))?;
+        synced.at("sync", &path)?;
         match Folded::read(disk, &path) {
             Ok(_) => remove(&original)?,
             Err(fault) if fault.is_corruption() => return remove(&path).map(|()| None),
             Err(fault) => return Err(fault),
         }
     }
-    file.len().map(Some).map_err(|error| Fault::io("read the length of", &path, &error))
+    file.len().map(Some).at("read the length of", &path)
 }
 
 /// A folded segment in memory: a read-only file with the original's length.

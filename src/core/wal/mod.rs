@@ -54,7 +54,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::{Fault, FaultKind, is_no_space};
+use crate::error::{Fault, FaultKind, IoContext as _, is_no_space};
 use crate::host::{Host, NOTE_FILE};
 use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId};
@@ -270,15 +270,13 @@ impl Wal {
         let unfinished = listing.unfinished.iter().map(|number| Name::Unfinished(*number));
         let note = listing.has_note_file.then(|| dir.join(NOTE_FILE));
         let mut others = spares.chain(unfinished).map(|name| name.path(dir)).chain(note);
-        let remove = |path: PathBuf| {
-            spare::remove_if_exists(&*host.disk, &path)
-                .map_err(|error| Fault::io("remove", &path, &error))
-        };
+        let remove =
+            |path: PathBuf| spare::remove_if_exists(&*host.disk, &path).at("remove", &path);
         // The newest segment goes last. Older ones alone would look like a WAL that has lost its
         // end, to a member without a checkpoint.
         for segments in [older, newest].into_iter().filter(|segments| !segments.is_empty()) {
             segments.iter().flat_map(files_of).map(|name| name.path(dir)).try_for_each(remove)?;
-            host.disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
+            host.disk.sync_dir(dir).at("sync", dir)?;
         }
         others.try_for_each(remove)
     }
@@ -288,7 +286,7 @@ impl Wal {
         let listing = Listing::read_if_exists(&*host.disk, dir)?;
         let Some(number) = listing.spares.first() else { return Ok(false) };
         let path = Name::Spare(*number).path(dir);
-        host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
+        host.disk.remove(&path).at("remove", &path)?;
         Ok(true)
     }
 
@@ -457,7 +455,7 @@ impl Wal {
             return Ok(Duration::ZERO);
         }
         let start = self.host.clock.now();
-        segment.file.sync_data().map_err(|error| Fault::io("sync", &segment.path, &error))?;
+        segment.file.sync_data().at("sync", &segment.path)?;
         Ok(self.host.clock.now().saturating_sub(start))
     }
 
@@ -465,7 +463,7 @@ impl Wal {
         if self.options.no_fsync {
             return Ok(());
         }
-        self.host.disk.sync_dir(&self.dir).map_err(|error| Fault::io("sync", &self.dir, &error))
+        self.host.disk.sync_dir(&self.dir).at("sync", &self.dir)
     }
 
     /// Releases the segments that hold only entries up to `up_to`, which must be in a durable

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::Host;
 use crate::raft::{Entry, HardState, Index, LogId};
 
@@ -53,7 +53,7 @@ impl<'a> Unopened<'a> {
         may_repair: bool,
     ) -> Result<Unopened<'a>, Fault> {
         let disk = &*host.disk;
-        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
+        let listing = Listing::read(disk, dir).at("list", dir)?;
         if !layout.options.no_fsync {
             recover::bypass_cache_if_paged(disk, dir, &listing)?;
         }
@@ -107,7 +107,7 @@ impl<'a> Unopened<'a> {
             })?;
         }
         for path in stale {
-            host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
+            host.disk.remove(&path).at("remove", &path)?;
         }
         for segment in
             closed.iter_mut().filter(|segment| listing.folded.contains(&segment.sequence))
@@ -179,8 +179,8 @@ impl Wal {
     ) -> Result<Wal, Fault> {
         let layout = layout.into().normalized();
         let disk = &*host.disk;
-        disk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error))?;
-        let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
+        disk.create_dir(dir).at("create", dir)?;
+        let listing = Listing::read(disk, dir).at("list", dir)?;
         if let Some(&sequence) = listing.segments.first() {
             let path = Name::Segment(sequence).path(dir);
             return Err(Fault::new(format!(
@@ -315,12 +315,11 @@ impl Wal {
             let until = if at < *end { *end } else { wipe_to };
             let now = chunk.len().min(usize::try_from(until - at).unwrap_or(usize::MAX));
             if at < *end {
-                file.read_at(&mut chunk[..now], at)
-                    .map_err(|error| Fault::io("read", path, &error))?;
+                file.read_at(&mut chunk[..now], at).at("read", path)?;
             } else {
                 chunk[..now].fill(0);
             }
-            file.write_at(&chunk[..now], at).map_err(|error| Fault::io("write", path, &error))?;
+            file.write_at(&chunk[..now], at).at("write", path)?;
             at += now as u64;
         }
         self.sync_file(&self.current)?;

@@ -14,7 +14,7 @@
 //!   with a configuration change.
 //! - A seal shares no page with a frame, and a header has a copy that shares none (`segment.rs`).
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::raft::{Entry, EntryKind, HardState, Term};
 
 use super::record::Payload;
@@ -131,10 +131,7 @@ impl Wal {
     /// older release did not write the other.
     pub(super) fn restore_header(&self, at: u64) -> Result<(), Fault> {
         let segment = &self.current;
-        segment
-            .file
-            .write_at(&segment.header.encode(), at)
-            .map_err(|error| Fault::io("write", &segment.path, &error))?;
+        segment.file.write_at(&segment.header.encode(), at).at("write", &segment.path)?;
         self.sync_file(segment).map(drop)
     }
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::pin::PINNED_SEGMENTS;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, NOTE_FILE};
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId};
 
@@ -77,7 +77,7 @@ impl Listing {
     pub(super) fn read_if_exists(disk: &dyn Disk, dir: &Path) -> Result<Listing, Fault> {
         match Listing::read(disk, dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Listing::default()),
-            listing => listing.map_err(|error| Fault::io("list", dir, &error)),
+            listing => listing.at("list", dir),
         }
     }
 
@@ -111,16 +111,15 @@ impl Listing {
         dir: &Path,
         len: u64,
     ) -> Result<Vec<Spare>, Fault> {
-        let remove =
-            |path: &Path| disk.remove(path).map_err(|error| Fault::io("remove", path, &error));
+        let remove = |path: &Path| disk.remove(path).at("remove", path);
         for &number in &self.unfinished {
             remove(&Name::Unfinished(number).path(dir))?;
         }
         let mut spares = Vec::new();
         for &number in &self.spares {
             let path = Name::Spare(number).path(dir);
-            let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
-            if file.len().map_err(|error| Fault::io("read the length of", &path, &error))? == len {
+            let file = disk.open(&path).at("open", &path)?;
+            if file.len().at("read the length of", &path)? == len {
                 spares.push(Spare { path, file, len });
             } else {
                 remove(&path)?;
@@ -177,10 +176,9 @@ pub(super) fn bypass_cache_if_paged(
         open_segment(disk, Name::Segment(sequence).path(dir), sequence, None, HeaderAt::Start).ok()
     };
     match listing.segments.last().and_then(open) {
-        Some(Segment { header, path, file, .. }) if header.page_bytes > 0 => file
-            .sync_data()
-            .and_then(|()| file.drop_cache())
-            .map_err(|error| Fault::io("sync", &path, &error)),
+        Some(Segment { header, path, file, .. }) if header.page_bytes > 0 => {
+            file.sync_data().and_then(|()| file.drop_cache()).at("sync", &path)
+        }
         _ => Ok(()),
     }
 }
@@ -392,7 +390,7 @@ fn open_segment(
 ) -> Result<Segment, Fault> {
     let (path, file) = fold::open_either(disk, path)?;
     let corrupt = |at: u64, what: &str| Fault::corrupt_file(&path, at, what);
-    let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
+    let len = file.len().at("read the length of", &path)?;
     if len < SECTOR as u64 {
         return Err(corrupt(len, "the file ends within its header"));
     }
@@ -458,8 +456,8 @@ impl Older {
                 continue;
             }
             let path = Name::Segment(sequence).path(dir);
-            let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
-            let len = file.len().map_err(|error| Fault::io("read the length of", &path, &error))?;
+            let file = disk.open(&path).at("open", &path)?;
+            let len = file.len().at("read the length of", &path)?;
             let mut sector = [0; SECTOR];
             match file.read_at(&mut sector, 0).ok().and_then(|()| Header::decode(&sector).ok()) {
                 Some(header) if header.sequence != sequence => older.stale.push(path),

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::Host;
 use crate::raft::{HardState, LogId};
 
@@ -187,15 +187,15 @@ pub(super) fn first_segment(
             error.into_fault(dir)
         })?;
     let segment = Segment::empty(header, path.clone(), file);
-    segment.write_header().map_err(|error| Fault::io("write", &unfinished, &error))?;
+    segment.write_header().at("write", &unfinished)?;
     if !options.no_fsync {
-        segment.file.sync_data().map_err(|error| Fault::io("sync", &unfinished, &error))?;
+        segment.file.sync_data().at("sync", &unfinished)?;
     }
-    disk.rename(&unfinished, &path).map_err(|error| Fault::io("rename", &unfinished, &error))?;
+    disk.rename(&unfinished, &path).at("rename", &unfinished)?;
     if !options.no_fsync {
         let parent = dir.parent().filter(|parent| !parent.is_empty()).unwrap_or(Path::new("."));
         for dir in [dir, parent] {
-            disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
+            disk.sync_dir(dir).at("sync", dir)?;
         }
     }
     Ok(segment)

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, File, WRITE_BACK_BYTES};
 use crate::raft::Index;
 
@@ -158,8 +158,7 @@ impl FileJob {
         if written.is_err() {
             // Free the partial file, which holds no data. It may not exist if even its creation
             // failed.
-            remove_if_exists(&*self.disk, &unfinished)
-                .map_err(|error| Fault::io("remove", &unfinished, &error))?;
+            remove_if_exists(&*self.disk, &unfinished).at("remove", &unfinished)?;
         }
         written
     }

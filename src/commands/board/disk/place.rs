@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{check_responds, chown_tree};
 use bramble_core::data_dir::DataDir;
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::escape::shell_word;
 use bramble_core::host::Mount;
 use bramble_core::pending_file::{parent, sync_dir};
@@ -88,13 +88,13 @@ impl StoreDir {
         // systemd has made the top of the disk private.
         let opened = chown(&self.found, Some(0), Some(0))
             .and_then(|()| fs::set_permissions(&self.found, Permissions::from_mode(0o755)));
-        opened.map_err(|error| Fault::io("change the owner and mode of", &self.found, &error))?;
+        opened.at("change the owner and mode of", &self.found)?;
         let entries = |dirs: DataDir| [dirs.carried_files(), dirs.restore_record(), dirs.member];
         for (from, to) in
             entries(DataDir::at(&self.found)).iter().zip(entries(DataDir::at(&self.dir)))
         {
             if from.exists() {
-                fs::rename(from, to).map_err(|error| Fault::io("move", from, &error))?;
+                fs::rename(from, to).at("move", from)?;
             }
         }
         Ok(sync_dir(&self.dir).and_then(|()| sync_dir(&self.found))?)
@@ -108,7 +108,7 @@ impl StoreDir {
             chown(&self.dir, owner.map(|owner| owner.user), owner.map(|owner| owner.group))?;
             chown_tree(&self.dir.canonicalize()?, &self.dir.metadata()?)
         };
-        Ok(give().map_err(|error| Fault::io("change the owner of", &self.dir, &error))?)
+        Ok(give().at("change the owner of", &self.dir)?)
     }
 
     /// Makes this the service's data directory.

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use bramble_core::backup::{Attachments, Staging};
 use bramble_core::data_dir::{DataDir, FIXTURES, Marker};
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::server::{DatedRevision, record_restore};
 
 use super::place::StoreDir;
@@ -94,7 +94,7 @@ fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<()> {
         fs::set_permissions(&staging.member, from.member.metadata()?.permissions())?;
         Ok(rustix::fs::syncfs(dir)?)
     });
-    copied.map_err(|error| Fault::io("copy the store to", &to.root, &error))?;
+    copied.at("copy the store to", &to.root)?;
     let copy = Store::of_member(&staging.member)?;
     let last_index = |store: &Store| store.intact().map(|store| store.last_index);
     if !is_copy(original, &copy) || last_index(original) != last_index(&copy) {

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::host::{existing_ancestor, unix_time};
 use bramble_core::pending_file::{PendingFile, parent, sync_dir};
 use bramble_core::text_file;
@@ -101,7 +101,7 @@ pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
     let written = file
         .write_all(contents)
         .and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
-    written.map_err(|error| Fault::io("write", path, &error))?;
+    written.at("write", path)?;
     Ok(file.commit()?)
 }
 
@@ -165,7 +165,7 @@ pub fn create_dir(path: impl AsRef<Path>, mode: u32) -> Result<()> {
     let path = path.as_ref();
     let created = DirBuilder::new().recursive(true).mode(mode).create(path);
     let created = created.and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)));
-    created.map_err(|error| Fault::io("create", path, &error))?;
+    created.at("create", path)?;
     Ok(sync_dir(parent(path))?)
 }
 
@@ -190,7 +190,7 @@ pub fn lock_records() -> Option<File> {
 
 /// Locks a directory against a second command, until the result is dropped.
 pub fn lock(dir: &Path) -> Result<File> {
-    let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
+    let file = File::open(dir).at("open", dir)?;
     match file.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
             Err(failure("another `bramble cluster`, `k3s`, `restore`, `disk`, `undo` or `backup` command is running")

@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_core::backup::Attachment;
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::pending_file::parent;
 
 use crate::board::machine::folder;
@@ -74,9 +74,7 @@ pub fn write(path: &Path, carried: &Attachment) -> Result<()> {
         let backdate = |file: File| {
             file.set_modified(UNIX_EPOCH + CREDENTIAL_TIME).and_then(|()| file.sync_all())
         };
-        File::open(path)
-            .and_then(backdate)
-            .map_err(|error| Fault::io("set the time of", path, &error))?;
+        File::open(path).and_then(backdate).at("set the time of", path)?;
     }
     Ok(())
 }

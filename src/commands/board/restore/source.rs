@@ -11,7 +11,7 @@ use bramble_core::backup::{
 };
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::pending_file::parent;
 use bramble_core::server::offline::Salvage;
 
@@ -29,8 +29,7 @@ pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source> {
     }
     let given = lossless::path(text);
     let data_dir = &service.config.data_dir;
-    let path = access_path(&given, Path::canonicalize)
-        .map_err(|error| Fault::io("open", &given, &error))?;
+    let path = access_path(&given, Path::canonicalize).at("open", &given)?;
     let is_own =
         fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member);
     Ok(if is_own { Source::Store(data_dir.clone()) } else { Source::at(&path)? })

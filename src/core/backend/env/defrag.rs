@@ -17,7 +17,7 @@ use super::error::is_resource_denied;
 use super::files::{remove_if_exists, sync_parent, unique_sibling};
 use crate::backend::ledger::PageLedger;
 use crate::backend::{sigbus, throttle};
-use crate::error::{Fault, is_no_space};
+use crate::error::{Fault, IoContext as _, is_no_space};
 use crate::host::{check_claim, free_bytes, inherit_owner};
 use crate::metrics;
 
@@ -54,7 +54,7 @@ impl Backend {
             // A staged file was just written, and its final path still belongs to another file.
             return Ok(Ok(()));
         }
-        check_claim(&self.path).map_err(|error| Fault::io("defragment", &self.path, &error))?;
+        check_claim(&self.path).at("defragment", &self.path)?;
         let _inflight = metrics::DEFRAGS_INFLIGHT.hold();
         let started = Instant::now();
         let copy = unique_sibling(&self.path, "compact");
@@ -181,15 +181,13 @@ impl Backend {
     /// one of the two files, with the same rows.
     pub(super) fn swap_in(&self, copy: &Path, ledger: Arc<PageLedger>) -> Result<(), Fault> {
         let path = &self.path;
-        check_claim(path).map_err(|e| Fault::io("replace", path, &e))?;
+        check_claim(path).at("replace", path)?;
         // LMDB would create an empty file if `copy` were missing.
-        self.reopen(copy, ledger, || {
-            fs::metadata(copy).map(drop).map_err(|e| Fault::io("open", copy, &e))
-        })?;
+        self.reopen(copy, ledger, || fs::metadata(copy).map(drop).at("open", copy))?;
         // The file is opened under its unique name and renamed afterwards. heed refuses to open one
         // path twice, and a reader may still hold the file that was at the final path before a
         // snapshot replaced it.
-        fs::rename(copy, path).map_err(|e| Fault::io("rename onto", path, &e))?;
+        fs::rename(copy, path).at("rename onto", path)?;
         sync_parent(path)?;
         sigbus::register(path);
         self.save_head()

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 
 pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
@@ -30,7 +30,7 @@ pub(super) fn remove_temporary_files(path: &Path) -> Result<(), Fault> {
         Err(e) => return Err(Fault::io("list", dir, &e)),
     };
     for entry in names {
-        let temporary = entry.map_err(|e| Fault::io("list", dir, &e))?.path();
+        let temporary = entry.at("list", dir)?.path();
         let Some(rest) =
             temporary.file_name().and_then(|file| file.to_str()?.strip_prefix(name.to_str()?))
         else {
@@ -38,7 +38,7 @@ pub(super) fn remove_temporary_files(path: &Path) -> Result<(), Fault> {
         };
         let rest = rest.trim_suffix("-lock");
         if rest.starts_with('.') && (rest.ends_with(".new") || rest.ends_with(".compact")) {
-            remove_if_exists(&temporary).map_err(|e| Fault::io("remove", &temporary, &e))?;
+            remove_if_exists(&temporary).at("remove", &temporary)?;
         }
     }
     Ok(())
@@ -60,13 +60,11 @@ pub(super) fn lock_path(path: &Path) -> PathBuf {
 /// A killed process may have left a commit or a rename in the page cache only. Startup releases the
 /// WAL segments that the checkpoint covers, so a power cut could otherwise lose both.
 pub(super) fn make_durable(path: &Path) -> Result<(), Fault> {
-    fs::File::open(path)
-        .and_then(|file| file.sync_data())
-        .map_err(|e| Fault::io("sync", path, &e))?;
+    fs::File::open(path).and_then(|file| file.sync_data()).at("sync", path)?;
     sync_parent(path)
 }
 
 pub(super) fn sync_parent(path: &Path) -> Result<(), Fault> {
     let parent = path.parent().unwrap_or(Path::new("."));
-    fs::File::open(parent).and_then(|dir| dir.sync_all()).map_err(|e| Fault::io("sync", parent, &e))
+    fs::File::open(parent).and_then(|dir| dir.sync_all()).at("sync", parent)
 }

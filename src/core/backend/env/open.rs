@@ -18,7 +18,7 @@ use crate::backend::head::Head;
 use crate::backend::ledger::PageLedger;
 use crate::backend::meta::extend_to_mapped_length;
 use crate::backend::sigbus;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::check_claim;
 
 /// Size of LMDB's reader table. A thread holds a reader for one short pass and never across an
@@ -122,7 +122,7 @@ impl Backend {
 
 impl Lmdb {
     pub(super) fn open(path: &Path, options: Options) -> Result<Lmdb, Fault> {
-        check_claim(path).map_err(|e| Fault::io("open", path, &e))?;
+        check_claim(path).at("open", path)?;
         let env = open_env(path, options)?;
         Lmdb::try_new(env, |env| {
             let txn = env.write_txn()?;
@@ -144,12 +144,10 @@ fn create_empty(path: &Path) -> Result<(), Fault> {
         lmdb.borrow_owner().clone().prepare_for_closing()
     };
     closing.wait();
-    fs::File::open(&temporary)
-        .and_then(|file| file.sync_all())
-        .map_err(|e| Fault::io("sync", &temporary, &e))?;
-    fs::rename(&temporary, path).map_err(|e| Fault::io("rename", &temporary, &e))?;
+    fs::File::open(&temporary).and_then(|file| file.sync_all()).at("sync", &temporary)?;
+    fs::rename(&temporary, path).at("rename", &temporary)?;
     let lock = lock_path(&temporary);
-    remove_if_exists(&lock).map_err(|e| Fault::io("remove", &lock, &e))
+    remove_if_exists(&lock).at("remove", &lock)
 }
 
 /// Whether the file exists and has a nonzero byte. A power cut during the first startup may leave
@@ -179,11 +177,10 @@ pub(super) fn allocate_lock_file(path: &Path) -> Result<(), Fault> {
     let lock = lock_path(path);
     let file =
         fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock);
-    let file = file.map_err(|e| Fault::io("open", &lock, &e))?;
-    let len = file.metadata().map_err(|e| Fault::io("stat", &lock, &e))?.len();
+    let file = file.at("open", &lock)?;
+    let len = file.metadata().at("stat", &lock)?.len();
     if len < LOCK_FILE_BYTES {
-        file.write_all_at(&vec![0; LOCK_FILE_BYTES as usize], 0)
-            .map_err(|e| Fault::io("write", &lock, &e))?;
+        file.write_all_at(&vec![0; LOCK_FILE_BYTES as usize], 0).at("write", &lock)?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::{Backend, Generation, Lmdb, Options, WriteError};
 use crate::backend::head::Head;
 use crate::backend::ledger::PageLedger;
 use crate::backend::sigbus;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 
 impl Backend {
     /// Creates an empty, staged file that can later replace the one at `path`, which stays in use
@@ -46,9 +46,7 @@ impl Backend {
             if self.options.no_fsync {
                 return Ok(());
             }
-            fs::File::open(&current_path)
-                .and_then(|file| file.sync_all())
-                .map_err(|e| Fault::io("sync", &current_path, &e))
+            fs::File::open(&current_path).and_then(|file| file.sync_all()).at("sync", &current_path)
         })
     }
 
@@ -64,8 +62,7 @@ impl Backend {
             return Ok(());
         };
         let _write_lock = self.writer.lock().expect("a writer panicked");
-        fs::rename(&staging_path, &self.path)
-            .map_err(|e| Fault::io("rename onto", &self.path, &e))?;
+        fs::rename(&staging_path, &self.path).at("rename onto", &self.path)?;
         if !self.options.no_fsync {
             sync_parent(&self.path)?;
         }

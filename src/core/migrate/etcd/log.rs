@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::record::{Position, Reader, Record};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, OsDisk};
 use crate::raft::{Entry, HardState, Index, LogId, Term};
 use crate::wal::Identity;
@@ -39,7 +39,7 @@ struct Span {
 pub fn list_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, Fault> {
     let names = match OsDisk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        names => names.map_err(|error| Fault::io("list", dir, &error))?,
+        names => names.at("list", dir)?,
     };
     let number = |hex: &str| u64::from_str_radix(hex, 16).ok().filter(|_| hex.len() == 16);
     let parse = |name: &String| {

@@ -66,7 +66,7 @@ use crate::backup::schema;
 use crate::bbolt::Database;
 use crate::config::{Config, Tls};
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::pb::etcdserverpb::Member;
 use crate::pending_file::parent;
 use crate::raft::{Index, LogId};
@@ -228,7 +228,7 @@ fn open_current_database(db: &Path, log: &Log) -> Result<(PathBuf, Database, Ver
 
 /// Returns the database at `path`, its version and its consistent index.
 fn open_database(path: &Path) -> Result<(Database, Version, Index), Fault> {
-    let file = File::open(path).map_err(|error| Fault::io("open", path, &error))?;
+    let file = File::open(path).at("open", path)?;
     let open = || {
         let database = Database::open(file)?;
         schema::check_buckets(&database)?;

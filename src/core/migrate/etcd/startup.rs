@@ -35,7 +35,7 @@ use super::{EtcdMember, log::list_files};
 use crate::bbolt;
 use crate::config::Config;
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, OsDisk};
 use crate::migrate::space;
 use crate::pending_file::{parent, sync_dir};
@@ -119,14 +119,12 @@ fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
 
 /// Frees the space that an interrupted conversion has taken, so that it counts as available.
 fn remove_unfinished_checkpoints(dir: &Path) -> Result<(), Fault> {
-    let names = OsDisk.list(dir).map_err(|error| Fault::io("list", dir, &error))?;
+    let names = OsDisk.list(dir).at("list", dir)?;
     let mut unfinished = names
         .iter()
         .filter(|name| name.starts_with("db.") && name.ends_with(".new"))
         .map(|name| dir.join(name));
-    unfinished.try_for_each(|path| {
-        fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error))
-    })
+    unfinished.try_for_each(|path| fs::remove_file(&path).at("remove", &path))
 }
 
 /// Makes `original` a durable hard link to `db`.
@@ -136,10 +134,9 @@ fn keep_original(db: &Path, original: &Path) -> Result<(), Fault> {
         // An earlier link is outdated if etcd has run since and replaced its database, as
         // defragmentation does.
         if inode(original).is_some() {
-            fs::remove_file(original).map_err(|error| Fault::io("remove", original, &error))?;
+            fs::remove_file(original).at("remove", original)?;
         }
-        fs::hard_link(db, original)
-            .map_err(|error| Fault::io("create the hard link", original, &error))?;
+        fs::hard_link(db, original).at("create the hard link", original)?;
     }
     sync_dir(parent(db))
 }

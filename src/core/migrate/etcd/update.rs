@@ -12,7 +12,7 @@ use super::EtcdMember;
 use super::database::{CONSISTENT_INDEX, CONSISTENT_TERM};
 use crate::backup::{Backup, schema};
 use crate::bbolt::{Builder, Database, Layout};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::pending_file::PendingFile;
 
 impl EtcdMember {
@@ -36,10 +36,7 @@ impl EtcdMember {
         };
         let layout = Layout::measure(self.database.page_bytes(), &mut contents)?;
         let mut file = PendingFile::create(db)?;
-        layout.write(
-            &mut |bytes| file.write_all(bytes).map_err(|error| Fault::io("write", db, &error)),
-            &mut contents,
-        )?;
+        layout.write(&mut |bytes| file.write_all(bytes).at("write", db), &mut contents)?;
         file.commit()
     }
 

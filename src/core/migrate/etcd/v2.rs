@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::members::{MemberJson, parse_id};
 use super::v2_keys::{Expiry, Item, UserKeys, user_data_fault};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::crc32c;
 use crate::raft::{LogId, MemberId};
 use crate::server::{Member, Membership};
@@ -94,7 +94,7 @@ impl Store {
         let mut bytes = Vec::new();
         let read = File::open(&path)
             .and_then(|file| file.take(MAX_SNAP_BYTES + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| Fault::io("read", &path, &error))? as u64 > MAX_SNAP_BYTES {
+        if read.at("read", &path)? as u64 > MAX_SNAP_BYTES {
             return Err(user_data_fault(&format!("{} is larger than 8 MiB", path.display())));
         }
         Store::decode(bytes.into())

@@ -25,7 +25,7 @@ use rusqlite::Connection;
 use super::row::{APISERVER_COMPACT_REV_KEY, COMPACT_REV_KEY};
 use super::{History, Kine};
 use crate::backup::{Backup, Progress, check_rows, read_leases, schema};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::crc32c::{crc32c, crc32c_append};
 use crate::migrate::sqlite::Database;
 use crate::mvcc::RowFields;
@@ -106,7 +106,7 @@ impl<'a> KineExport<'a> {
     /// Creates a database at `path` that only this user can read, syncs it, and reads it back.
     pub fn write_database(&self, path: &Path, progress: Progress<'_>) -> Result<(), Fault> {
         let file = File::options().write(true).create_new(true).mode(0o600).open(path);
-        drop(file.map_err(|error| Fault::io("create", path, &error))?);
+        drop(file.at("create", path)?);
         let unwritable = |error| Fault::new(format!("cannot write {}: {error}", path.display()));
         let connection = Connection::open(path).map_err(unwritable)?;
         self.statements(progress, &mut |sql| {

@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use rustix::fs::{AtFlags, CWD, linkat};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 
 /// The length and modification time of a file; `None` if it does not exist.
 type Stamp = Option<(u64, Option<SystemTime>)>;
@@ -42,13 +42,13 @@ impl Input {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Fault::io("open", &path, &error)),
         };
-        let file = File::open(&path).map_err(|error| Fault::io("open", &path, &error))?;
+        let file = File::open(&path).at("open", &path)?;
         Ok(Some(Input { file, path, length }))
     }
 
     /// Wraps `file`, which holds the unpacked contents of `path`.
     fn unpacked(file: File, path: PathBuf) -> Result<Input, Fault> {
-        let length = file.metadata().map_err(|error| Fault::io("unpack", &path, &error))?.len();
+        let length = file.metadata().at("unpack", &path)?.len();
         Ok(Input { file, path, length })
     }
 
@@ -89,7 +89,7 @@ impl Files {
     /// Fails if the database is in use or has a hot rollback journal.
     pub fn open(path: &Path) -> Result<Files, Fault> {
         // SQLite keeps the other files beside the target of a symbolic link.
-        let path = path.canonicalize().map_err(|error| Fault::io("resolve", path, &error))?;
+        let path = path.canonicalize().at("resolve", path)?;
         let stamps = stamps(&path);
         let main = Input::open(path.clone())?.ok_or_else(|| Fault::new("the file was removed"))?;
         check_unlocked(&main)?;
@@ -119,7 +119,7 @@ impl Files {
     /// Gives the files the names in `dir` that SQLite expects. Returns that of the database.
     pub fn link_into(&self, dir: &Path) -> Result<PathBuf, Fault> {
         for (input, name) in [&self.main].into_iter().chain(&self.wal).zip(["db", "db-wal"]) {
-            input.link(&dir.join(name)).map_err(|error| Fault::io("unpack into", dir, &error))?;
+            input.link(&dir.join(name)).at("unpack into", dir)?;
         }
         Ok(dir.join("db"))
     }

@@ -24,7 +24,7 @@ use rusqlite::limits::Limit;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 pub(super) use crate::backup::SQLITE_MAGIC as MAGIC;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use files::{Files, Unpack};
 
 /// Largest value that is read into memory. kine's request limit is 2 MiB.
@@ -61,8 +61,7 @@ impl Database {
         scratch: &Path,
     ) -> Result<Database, Fault> {
         let files = Files::open_packed(path, file, unpack)?;
-        let dir = tempfile::tempdir_in(scratch)
-            .map_err(|error| Fault::io("unpack into", scratch, &error))?;
+        let dir = tempfile::tempdir_in(scratch).at("unpack into", scratch)?;
         Database::connect(&files.link_into(dir.path())?, files)
     }
 

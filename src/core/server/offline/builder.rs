@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::replay::Replay;
 use super::{LEASE_CONFIG, LoadedCheckpoint};
 use crate::backend::{self, Backend, Table, WriteError, Writer};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::Host;
 use crate::lease::LeaseRecord;
 use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowFields};
@@ -114,7 +114,7 @@ impl CheckpointBuilder {
     /// behind. It cannot be installed.
     pub fn unnamed(scratch: &Path, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
         let dir = TempDir::with_prefix_in("bramble-scratch-", scratch);
-        let dir = dir.map_err(|error| Fault::io("create a directory in", scratch, &error))?;
+        let dir = dir.at("create a directory in", scratch)?;
         CheckpointBuilder::create(&dir.path().join("db"), expected_bytes, true)
     }
 

@@ -11,7 +11,7 @@ use super::LoadedCheckpoint;
 use super::running::{check_member_stopped, in_use};
 use crate::backend::{self, Backend};
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::inherit_owner;
 
 /// The file is not written through the map, and the map grows to the file's size.
@@ -23,14 +23,14 @@ const MIN_MAP_BYTES: u64 = 64 << 20;
 pub fn defragment(data_dir: &Path) -> Result<(), Fault> {
     let dirs = DataDir::find(data_dir);
     let db = &dirs.db;
-    let metadata = fs::metadata(db).map_err(|error| Fault::io("stat", db, &error))?;
+    let metadata = fs::metadata(db).at("stat", db)?;
     check_member_stopped(&dirs, data_dir)?;
     let path = dirs.lock();
     if !path.exists() {
         // Leave nothing behind in a directory that is not Bramble's.
         Backend::open_read_only(db)?;
     }
-    let lock = open_lock(&dirs, &metadata).map_err(|error| Fault::io("open", &path, &error))?;
+    let lock = open_lock(&dirs, &metadata).at("open", &path)?;
     lock.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => in_use(data_dir),
         TryLockError::Error(error) => Fault::io("lock", &path, &error),
@@ -39,7 +39,7 @@ pub fn defragment(data_dir: &Path) -> Result<(), Fault> {
     check_intact(backend, db)?;
     let backend =
         Backend::open(db, backend::Options { map_bytes: MIN_MAP_BYTES, no_fsync: false })?;
-    backend.defragment(&|| false, &|| false)?.map_err(|error| Fault::io("defragment", db, &error))
+    backend.defragment(&|| false, &|| false)?.at("defragment", db)
 }
 
 /// Opens the lock file. A restored directory has none yet, and the server must be able to open the

@@ -11,7 +11,7 @@ use super::running::{check_member_stopped, check_stopped, check_wal_dir_stopped,
 use super::{CheckpointBuilder, LoadedCheckpoint};
 use crate::backend::Backend;
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::Host;
 use crate::mvcc::Stats;
 use crate::raft::Index;
@@ -96,7 +96,7 @@ impl StoppedMember {
         let lock = match File::open(&path) {
             // No server has run here yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            opened => Some(opened.map_err(|error| Fault::io("open", &path, &error))?),
+            opened => Some(opened.at("open", &path)?),
         };
         lock.iter().try_for_each(File::try_lock_shared).map_err(|error| match error {
             TryLockError::WouldBlock => in_use(data_dir),
@@ -227,8 +227,7 @@ impl StoppedMember {
         expected_bytes: u64,
     ) -> Result<CheckpointBuilder, Fault> {
         let dir = TempDir::with_prefix_in("bramble-scratch-", &self.scratch_parent);
-        let dir =
-            dir.map_err(|error| Fault::io("create a directory in", &self.scratch_parent, &error))?;
+        let dir = dir.at("create a directory in", &self.scratch_parent)?;
         let builder = CheckpointBuilder::create(&dir.path().join("db"), expected_bytes, false)?;
         self.scratch.push(dir);
         Ok(builder)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::replay::Replay;
 use super::{InitialState, LoadedCheckpoint, LogStart};
 use crate::data_dir::{DataDir, Marker};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, OsDisk};
 use crate::lease::LeaseRecord;
 use crate::mvcc::Stats;
@@ -135,7 +135,7 @@ impl MemberBuilder {
             return Err(verification_failed());
         }
         // The WAL's own directory may be new.
-        OsDisk.sync_dir(&wal_root).map_err(|error| Fault::io("sync", &wal_root, &error))?;
+        OsDisk.sync_dir(&wal_root).at("sync", &wal_root)?;
         if has_peers {
             DataDir::of_checkpoint(&db)
                 .expect("a member is built in a data directory")

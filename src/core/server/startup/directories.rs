@@ -17,7 +17,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::bootstrap::{FirstStart, Origin};
 use crate::data_dir::{DataDir, Marker};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, Host, OsDisk, WritePath, disable_copy_on_write};
 use crate::server::progress;
 use crate::server::storage::{WAL_NUMBERS, has_wal, wal_dir};
@@ -59,7 +59,7 @@ impl DataDir {
     pub(super) fn sync_restored(&self) -> Result<(), Fault> {
         for dir in [&self.root, &self.wal] {
             let synced = fs::File::open(dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
-            synced.map_err(|error| Fault::io("sync", dir, &error))?;
+            synced.at("sync", dir)?;
         }
         Ok(())
     }
@@ -75,7 +75,7 @@ impl DataDir {
             .truncate(false)
             .mode(0o600)
             .open(&path);
-        let file = lock(file.map_err(|e| Fault::io("open", &path, &e))?, &path, "data")?;
+        let file = lock(file.at("open", &path)?, &path, "data")?;
         // The pid is only for another process's error message. A full disk must not prevent
         // startup, because only a running server can free space.
         if let Err(error) = write_pid(&file) {
@@ -83,7 +83,7 @@ impl DataDir {
         }
         let mut locks = vec![file];
         if wal_is_separate {
-            let dir = fs::File::open(&self.wal).map_err(|e| Fault::io("open", &self.wal, &e))?;
+            let dir = fs::File::open(&self.wal).at("open", &self.wal)?;
             locks.push(lock(dir, &self.wal, "WAL")?);
         }
         Ok(locks)
@@ -104,17 +104,10 @@ impl DataDir {
     /// Creates any missing directories.
     pub(super) fn create(&self, disk: &dyn Disk) -> Result<(), Fault> {
         for dir in [&self.root, &self.snap] {
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(dir)
-                .map_err(|e| Fault::io("create", dir, &e))?;
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).at("create", dir)?;
         }
-        disk.create_dir(&self.wal).map_err(|e| Fault::io("create", &self.wal, &e))?;
-        let mode = fs::metadata(&self.root)
-            .map_err(|e| Fault::io("stat", &self.root, &e))?
-            .permissions()
-            .mode();
+        disk.create_dir(&self.wal).at("create", &self.wal)?;
+        let mode = fs::metadata(&self.root).at("stat", &self.root)?.permissions().mode();
         if mode & 0o077 != 0 {
             let path = self.root.display();
             let mode = format!("{:o}", mode & 0o777);
@@ -138,7 +131,7 @@ impl DataDir {
                 ),
             }
             // A power cut must not bring back a replaced file, which would lack later writes.
-            OsDisk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
+            OsDisk.sync_dir(dir).at("sync", dir)?;
         }
         Ok(())
     }

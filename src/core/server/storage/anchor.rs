@@ -21,7 +21,7 @@ use prost::Message;
 
 use super::Storage;
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::crc32c::crc32c;
 use crate::host::{Disk, OsDisk};
 use crate::pb::etcdserverpb as pb;
@@ -129,7 +129,7 @@ impl Storage {
             Some(anchor) => {
                 PendingFile::with_contents(&path, &anchor.to_bytes(), 0o600)?.commit()?
             }
-            None => OsDisk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?,
+            None => OsDisk.remove(&path).at("remove", &path)?,
         }
         self.pin.set(anchor.map(|anchor| anchor.applied().index));
         Ok(())

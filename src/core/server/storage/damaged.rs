@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::{WAL_NUMBERS, wal_dir};
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::host::{Disk, Host, OsDisk};
 use crate::wal::Wal;
 
@@ -43,7 +43,7 @@ impl<'a> DamagedFiles<'a> {
         if Wal::exists(self.host, &dir)? {
             let disk = &*self.host.disk;
             let kept = wal_dir(&self.kept.wal, number);
-            let names = disk.list(&dir).map_err(|error| Fault::io("list", &dir, &error))?;
+            let names = disk.list(&dir).at("list", &dir)?;
             // The newest segment goes last, as in `Wal::remove`.
             let newest =
                 names.iter().map(String::as_str).filter(|name| Wal::is_segment_name(name)).max();
@@ -65,12 +65,10 @@ impl<'a> DamagedFiles<'a> {
             return Ok(());
         }
         self.discard()?;
-        OsDisk
-            .create_dir(&self.kept.snap)
-            .map_err(|error| Fault::io("create", &self.kept.snap, &error))?;
+        OsDisk.create_dir(&self.kept.snap).at("create", &self.kept.snap)?;
         // Some file systems have no hard links.
         let linked = fs::hard_link(db, &self.kept.db).or_else(|_| fs::rename(db, &self.kept.db));
-        linked.map_err(|error| Fault::io("keep", db, &error))?;
+        linked.at("keep", db)?;
         move_files(&OsDisk, &self.dirs.snap, &self.kept.snap, |name| name == "db.head")
     }
 
@@ -119,16 +117,16 @@ fn move_files(
     to: &Path,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<(), Fault> {
-    disk.create_dir(to).map_err(|error| Fault::io("create", to, &error))?;
-    let names = disk.list(from).map_err(|error| Fault::io("list", from, &error))?;
+    disk.create_dir(to).at("create", to)?;
+    let names = disk.list(from).at("list", from)?;
     for name in names.iter().filter(|name| is_wanted(name)) {
         let path = from.join(name);
-        disk.rename(&path, &to.join(name)).map_err(|error| Fault::io("move", &path, &error))?;
+        disk.rename(&path, &to.join(name)).at("move", &path)?;
     }
     let created = to.ancestors().take_while(|dir| !from.starts_with(dir));
     let parents = created.filter_map(Path::parent);
     [to].into_iter()
         .chain(parents)
         .chain([from])
-        .try_for_each(|dir| disk.sync_dir(dir).map_err(|e| Fault::io("sync", dir, &e)))
+        .try_for_each(|dir| disk.sync_dir(dir).at("sync", dir))
 }

@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use bramble_core::backup::Placement;
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::host::{Disk as _, OsDisk, free_bytes, system_time};
 use bramble_core::plural::counted;
 use bramble_core::status::Status;
@@ -134,7 +134,7 @@ pub fn back_up_volumes() -> Result<()> {
 }
 
 fn list(volumes: &Volumes, claimed: &VolumeSet) -> Result<VolumeSet> {
-    Ok(volumes.present(claimed).map_err(|error| Fault::io("list", &volumes.dir, &error))?)
+    Ok(volumes.present(claimed).at("list", &volumes.dir)?)
 }
 
 impl Job {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::board::machine::folder;
@@ -90,8 +90,7 @@ fn create_password(restic: &Restic) -> Result<()> {
         create(&restic, &format!("put its password in {PASSWORD}"))?;
     }
     // Another line end within the file would make it another password.
-    let password =
-        fs::read(&restic.password).map_err(|error| Fault::io("read", &restic.password, &error))?;
+    let password = fs::read(&restic.password).at("read", &restic.password)?;
     folder::write_with_mode(Path::new(PASSWORD), &password, 0o600)?;
     folder::remove(&restic.password)
 }

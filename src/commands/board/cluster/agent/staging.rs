@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use tempfile::TempDir;
 
 use crate::board::machine::folder;
@@ -29,7 +29,7 @@ impl StagedFolder {
             .prefix("bramble-folder.")
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(PARENT)
-            .map_err(|error| Fault::io("create a directory in", Path::new(PARENT), &error))?;
+            .at("create a directory in", Path::new(PARENT))?;
         let cleaner = Command::new("/bin/sh")
             .args(["-c", r#"trap '' HUP INT TERM; read -r line; rm -rf "$0""#])
             .arg(dir.path())

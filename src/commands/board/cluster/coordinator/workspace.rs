@@ -12,7 +12,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::net::tls::key_list::Fingerprint;
 use bramble_core::plural::counted;
 
@@ -214,7 +214,7 @@ impl<'a> Workspace<'a> {
 fn read_folders(dir: &Path, record: Record) -> Result<Directory> {
     let mut directory =
         Directory { record, clients: client_folder::list(dir)?, ..Directory::default() };
-    let entries = fs::read_dir(dir).map_err(|error| Fault::io("list", dir, &error))?;
+    let entries = fs::read_dir(dir).at("list", dir)?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut folders: Vec<String> =
         names.filter(|name| RosterEntry::is_name(name) && dir.join(name).is_dir()).collect();

@@ -5,7 +5,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 
 use super::protocol::{AgentRequest, Step};
 use super::{enter, inspect, invitation, leave};
@@ -157,8 +157,7 @@ fn lock() -> Result<File> {
 }
 
 fn claim() -> Result<()> {
-    Ok(fs::write(CLAIM, std::process::id().to_string())
-        .map_err(|error| Fault::io("write", Path::new(CLAIM), &error))?)
+    Ok(fs::write(CLAIM, std::process::id().to_string()).at("write", Path::new(CLAIM))?)
 }
 
 fn check_claim() -> Result<()> {

@@ -7,7 +7,7 @@ use std::path::Path;
 use bramble_core::backup::{Placement, Staging};
 use bramble_core::config::server_config::server_config;
 use bramble_core::data_dir::DataDir;
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::escape::shell_word;
 use bramble_core::go::format_bytes;
 use bramble_core::host::{MountOption, volatility};
@@ -431,7 +431,7 @@ impl Proposal {
         let quota = self.quota(node);
         let bytes = match own {
             Own::Sqlite(path) => {
-                fs::metadata(path).map_err(|error| Fault::io("read", path, &error))?;
+                fs::metadata(path).at("read", path)?;
                 if let Some(program) = sqlite::other_reader(path, node.k3s.unit.as_ref()) {
                     return Err(refused(&format!(
                         "{program} has k3s's database open: stop it first"

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::data_dir::DataDir;
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::migrate::{self, EtcdMember};
 use bramble_core::pending_file::{parent, sync_dir};
 
@@ -95,7 +95,7 @@ fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf> {
         folder::create_dir(&copy, 0o700)?;
         let copied = store::copy_tree(kept, &copy)
             .and_then(|()| Ok(rustix::fs::syncfs(fs::File::open(&copy)?)?));
-        copied.map_err(|error| Fault::io("copy etcd's files to", &copy, &error))?;
+        copied.at("copy etcd's files to", &copy)?;
         Ok(original.write_updated(&release::read_store(node)?, &DataDir::of_member(&copy).db)?)
     };
     fill().inspect_err(|_: &CommandError| _ = fs::remove_dir_all(&copy))?;
@@ -104,6 +104,6 @@ fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf> {
 
 /// Renames a directory durably.
 pub fn rename(from: &Path, to: &Path) -> Result<()> {
-    fs::rename(from, to).map_err(|error| Fault::io("rename", from, &error))?;
+    fs::rename(from, to).at("rename", from)?;
     Ok(sync_dir(parent(to))?)
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::Backup;
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::migrate::KineExport;
 use bramble_core::pending_file::{parent, sync_dir};
 use bramble_core::plural::counted;
@@ -53,7 +53,7 @@ pub fn replace(database: &Path, store: &Backup) -> Result<()> {
     if !is_tombstone(database) {
         move_aside(database)?;
     }
-    fs::rename(&staged, database).map_err(|error| Fault::io("rename", &staged, &error))?;
+    fs::rename(&staged, database).at("rename", &staged)?;
     _ = remove_staging();
     sync_dir(parent(database))?;
     warn(&export.warnings());

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use bramble_core::backup::Staging;
 use bramble_core::config::Config;
 use bramble_core::data_dir::{DataDir, Marker};
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::folder;
@@ -76,11 +76,7 @@ pub fn move_aside(
 pub fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
     let dir = behind_link(data_dir);
     let staging = DataDir::at(&dir).staging();
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&staging)
-        .map_err(|error| Fault::io("create", &staging, &error))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&staging).at("create", &staging)?;
     sync_dir(&dir)?;
     sync_dir(parent(&dir))
 }
@@ -90,7 +86,7 @@ pub fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
 pub fn allow_empty_start(data_dir: &Path) -> Result<(), Fault> {
     let dir = behind_link(data_dir);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-    created.map_err(|error| Fault::io("create", &dir, &error))?;
+    created.at("create", &dir)?;
     DataDir::at(&dir).set(Marker::MayStartEmpty)
 }
 
@@ -106,7 +102,7 @@ pub fn discard_staging(config: &Config) -> Result<()> {
     let staging = config.dirs().staging();
     if staging.exists() && !config.dirs().member.exists() {
         drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);
-        fs::remove_dir(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
+        fs::remove_dir(&staging).at("remove", &staging)?;
     }
     Ok(())
 }
@@ -129,7 +125,7 @@ fn move_wal(wal_dir: &Path, label: &str) -> Result<Option<PathBuf>, Fault> {
             .map(|entry| entry.path())
             .collect())
     };
-    if list(wal_dir).map_err(|error| Fault::io("list", wal_dir, &error))?.is_empty() {
+    if list(wal_dir).at("list", wal_dir)?.is_empty() {
         return Ok(None);
     }
     beside_or_inside(wal_dir, &|dir, prefix| move_together(&list(dir)?, prefix, label)).map(Some)
@@ -142,8 +138,7 @@ pub fn move_files_aside(files: &[PathBuf], prefix: &Path) -> Result<Option<PathB
     if files.is_empty() && !prefix.with_added_extension(PARTIAL).exists() {
         return Ok(None);
     }
-    let target = move_together(&files, prefix, "old")
-        .map_err(|error| Fault::io("move aside", prefix, &error))?;
+    let target = move_together(&files, prefix, "old").at("move aside", prefix)?;
     [&target, parent(&target)].into_iter().try_for_each(sync_dir)?;
     Ok(Some(target))
 }
@@ -163,9 +158,9 @@ fn beside_or_inside(
     dir: &Path,
     move_to: &dyn Fn(&Path, &Path) -> io::Result<PathBuf>,
 ) -> Result<PathBuf, Fault> {
-    let dir = fs::canonicalize(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
+    let dir = fs::canonicalize(dir).at("resolve", dir)?;
     let target = move_to(&dir, &dir).or_else(|_| move_to(&dir, &DataDir::at(&dir).member));
-    let target = target.map_err(|error| Fault::io("move the store out of", &dir, &error))?;
+    let target = target.at("move the store out of", &dir)?;
     [&target, parent(&target), &dir].into_iter().try_for_each(sync_dir)?;
     Ok(target)
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use bramble_core::backup::{Contents, scratch_dir};
 use bramble_core::config::Config;
 use bramble_core::data_dir::DataDir;
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::server::offline::{Condition, Salvage, StoppedMember, Verified, check_stopped};
 use bramble_core::server::{Bootstrap, Skip};
@@ -130,7 +130,7 @@ impl Store {
         wal_dir: Option<&Path>,
     ) -> Result<(Store, Option<StoppedMember>), Fault> {
         let member = DataDir::at(data_dir).member;
-        if !member.try_exists().map_err(|error| Fault::io("read", &member, &error))? {
+        if !member.try_exists().at("read", &member)? {
             return Ok((Store::Missing, None));
         }
         let mut member = StoppedMember::open(data_dir, wal_dir, &scratch_dir(data_dir))?;

@@ -10,7 +10,7 @@ use bramble_core::backup::{
     is_foreign_metadata, log_name,
 };
 use bramble_core::config::Config;
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::host::{Disk as _, Mount, OsDisk, Owner};
 use bramble_core::pending_file::{parent, sync_dir};
 
@@ -149,7 +149,7 @@ fn resolve(given: &Path) -> Result<PathBuf> {
 fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool> {
     let names = match access_path(dir, |dir| OsDisk.list(dir)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
-        names => names.map_err(|error| Fault::io("list", dir, &error))?,
+        names => names.at("list", dir)?,
     };
     let logs: Vec<String> = names
         .iter()

@@ -21,7 +21,7 @@ use bramble_core::backup::{
     Attachments, Compression, Destination, Encoding, K3S_COPIES, K3S_NOTE, Ledger, Recipient,
     SnapshotWriter, Source, Target, Verifier, is_missing, save,
 };
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::finding::{Finding, FindingId};
 use bramble_core::go::format_bytes;
 use bramble_core::host::{free_bytes, system_time};
@@ -223,7 +223,7 @@ fn refresh(board: &Board, occasion: Occasion) -> Result<()> {
     let dir = k3s.settings.server_dir().join("db");
     let Ok(lock) = File::open(k3s.settings.server_dir()) else { return Ok(()) };
     // A command and `bramble-files.service` can get here together.
-    lock.lock().map_err(|error| Fault::io("lock", &dir, &error))?;
+    lock.lock().at("lock", &dir)?;
     let [plain, encrypted] = K3S_COPIES.map(|name| dir.join(name));
     let (path, outdated) =
         if service.recipients().is_empty() { (plain, encrypted) } else { (encrypted, plain) };

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::backup::Attachment;
 use bramble_core::config::yaml::{self, Node};
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::text_file;
 
 use crate::board::machine::folder;
@@ -352,7 +352,7 @@ fn parse_variable((name, value): &(String, String)) -> Option<Assignment> {
 fn list_files(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|error| Fault::io("list", dir, &error))?,
+        entries => entries.at("list", dir)?,
     };
     Ok(entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file()).collect())
 }

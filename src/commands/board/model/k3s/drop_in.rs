@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bramble_core::config::LOOPBACK_TLS_DIR;
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::host::crc32c::crc32c;
 
 use super::config::{ENDPOINT, Origin, Settings};
@@ -232,6 +232,5 @@ fn write_file(path: &Path, text: &str, is_public: bool) -> Result<()> {
     }
     folder::write(path, text)?;
     // A private file that already has this text has kept its mode.
-    Ok(fs::set_permissions(path, Permissions::from_mode(0o644))
-        .map_err(|error| Fault::io("change the mode of", path, &error))?)
+    Ok(fs::set_permissions(path, Permissions::from_mode(0o644)).at("change the mode of", path)?)
 }

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{Attachment, Attachments};
 use bramble_core::config::yaml::{self, Node};
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::pending_file::{parent, sync_dir};
 use bramble_core::text_file;
 
@@ -252,7 +252,7 @@ pub fn keep_aside(path: &Path) -> Result<(), Fault> {
         let kept = names
             .find(|name| fs::symlink_metadata(name).is_err())
             .expect("a directory has fewer entries");
-        fs::rename(path, &kept).map_err(|error| Fault::io("move", path, &error))?;
+        fs::rename(path, &kept).at("move", path)?;
         sync_dir(parent(path))?;
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 
 use super::kubernetes::{self, Endpoints};
 use super::roster::{CLIENT_PORT, MAX_NAME_BYTES, Roster};
@@ -30,7 +30,7 @@ pub fn folder_name(name: &str) -> String {
 /// The clients that have a folder in `dir`, sorted.
 pub fn list(dir: &Path) -> Result<Vec<String>> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let entries = entries.map_err(|error| Fault::io("list", dir, &error))?;
+    let entries = entries.at("list", dir)?;
     let folders = entries.iter().filter(|entry| entry.path().is_dir());
     let names = folders.filter_map(|entry| {
         Some(entry.file_name().to_str()?.strip_prefix(FOLDER_PREFIX)?.to_owned())

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bramble_core::config::server_config::server_config;
 use bramble_core::config::{Config, LOOPBACK_TLS_DIR, Tls, has_default_listener};
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::host::{OsRandom, Random as _};
 use bramble_core::pb::etcdserverpb::StatusResponse;
 
@@ -181,8 +181,7 @@ impl Service {
         {
             return Ok(());
         }
-        Ok(std::os::unix::fs::symlink(target, dir)
-            .map_err(|error| Fault::io("create", dir, &error))?)
+        Ok(std::os::unix::fs::symlink(target, dir).at("create", dir)?)
     }
 
     /// Whether the service serves clients now.

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
-use bramble_core::error::Fault;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::escape::shell_word;
 use bramble_core::go::format_bytes;
 use bramble_core::host::free_bytes;
@@ -242,7 +242,7 @@ impl Filler<'_> {
                 || refill.offer_fallback(failure(format!("its {} is damaged", copy.describe())));
             let missing = missing.ok_or_else(damage)?;
             place(&staged_path(attempt.staging, &copy.path), target, is_in_place)
-                .map_err(|error| Fault::io("move the files to", target, &error))?;
+                .at("move the files to", target)?;
             sync_dir(if is_in_place { target } else { parent(target) })?;
             Ok(missing)
         });
@@ -254,11 +254,10 @@ impl Filler<'_> {
 
     fn create_parent(&self, volume: &Volume, dir: &Path) -> Result<()> {
         for private in private_parents(self.volumes, volume) {
-            fs::create_dir_all(parent(&private))
-                .map_err(|error| Fault::io("create", &private, &error))?;
+            fs::create_dir_all(parent(&private)).at("create", &private)?;
             folder::create_dir(private, 0o700)?;
         }
-        Ok(fs::create_dir_all(dir).map_err(|error| Fault::io("create", dir, &error))?)
+        Ok(fs::create_dir_all(dir).at("create", dir)?)
     }
 }
 

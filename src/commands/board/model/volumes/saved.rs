@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::Placement;
-use bramble_core::error::Fault;
+use bramble_core::error::IoContext as _;
 use bramble_core::host::{Disk as _, OsDisk};
 use bramble_core::status::UnsavedReason;
 use serde::{Deserialize, Serialize};
@@ -235,7 +235,7 @@ pub fn begin_run(volumes: &Volumes, sequence: i64) -> Result<File> {
     let _lock = folder::lock_records();
     folder::write(VOLUMES_RUNNING, &boot())?;
     let locked = File::open(VOLUMES_RUNNING).and_then(|file| file.lock().map(|()| file));
-    Ok(locked.map_err(|error| Fault::io("lock", Path::new(VOLUMES_RUNNING), &error))?)
+    Ok(locked.at("lock", Path::new(VOLUMES_RUNNING))?)
 }
 
 /// Whether a run has ended without recording its snapshots.
