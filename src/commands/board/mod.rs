@@ -10,11 +10,23 @@
 //! | What several commands share | [`report`], [`follow`], [`operation`], [`new_card`] |
 //! | The commands | [`backup`], [`restore`], [`disk`], [`close`], [`cluster`], [`k3s`] |
 //!
-//! Each command derives its next step from the files, the service and the member list, so it can be
-//! run again after an interruption at any point.
-//!
 //! Only `model/service/` runs `systemctl`, and its one restart checks the quorum. Only
 //! `machine/store/` inspects a store or moves it aside.
+//!
+//! # Adding a command
+//!
+//! [`restore`] is the example.
+//!
+//! 1. Declare its argh struct in its `arguments.rs`, and list that in `ctl/commands.rs`.
+//! 2. Give it a [`Kind`](operation::Kind), and say in `operation/admission.rs` what may follow it if
+//!    it is interrupted.
+//! 3. Call [`operation::run`], which takes the lock and passes the [`Board`](model::board::Board).
+//! 4. Gather the facts from that, and decide in a function without I/O.
+//! 5. Ask through [`Operation::agree`](operation::Operation::agree). Change nothing before that.
+//! 6. Take the steps. After one that changes a unit or its settings, call `Board::reinspect`. A rerun
+//!    must find its next step from the files, the service and the member list, wherever a run ends.
+//! 7. List each file that it writes in `machine/paths.rs`. Write each recommended command as a string
+//!    literal, which a test gives to the real parser.
 //!
 //! # Where each command decides
 //!
