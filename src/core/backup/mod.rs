@@ -102,7 +102,7 @@ pub use plain_keys::{SERVICE_RECORD, VOLUMES_PASSWORD};
 pub use request::{Requests, request_backup};
 pub use restore::{RestoreOptions, Restored, new_cluster, restore};
 pub use roll_forward::salvage_with_backup;
-pub(crate) use schedule::{WORKER_THREAD, start_schedule};
+pub(crate) use schedule::start_schedule;
 pub use source::{K3S_COPIES, K3S_NOTE, Source};
 pub use staging::{Staging, chown_tree};
 pub(crate) use startup::OwnBackups;
@@ -115,6 +115,7 @@ pub use timeline::{
 };
 pub use unpack::scratch_file;
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
+pub(crate) use watchdog::WORKER_THREAD;
 pub use watchdog::{DIRECTORY_TIMEOUT, run_until_hung};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on

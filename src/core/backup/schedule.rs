@@ -23,14 +23,12 @@ use super::directory::Reserve;
 use super::early::{Backlog, EarlyBackup};
 use super::request::{POLL_INTERVAL, Requests};
 use super::stream::STALL_TIMEOUT;
-use super::watchdog::Watchdog;
+use super::watchdog::{WORKER_THREAD, Watchdog};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::metrics::BACKUPS;
 use crate::server::Handle;
 
-/// Name of the thread that may block on the destination.
-pub const WORKER_THREAD: &str = "backup-io";
 /// Delay after the first failure. It doubles up to the interval, because each attempt may wear the
 /// destination.
 const FIRST_RETRY: Duration = Duration::from_mins(1);

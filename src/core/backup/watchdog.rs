@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::WORKER_THREAD;
-
+/// Name of the thread that may block on the destination.
+pub const WORKER_THREAD: &str = "backup-io";
 /// How long a command waits for one operation on a directory. It is unset in the server.
 pub static DIRECTORY_TIMEOUT: OnceLock<Duration> = OnceLock::new();
 

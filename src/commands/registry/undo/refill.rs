@@ -179,7 +179,7 @@ impl Refills {
         backups: Option<&str>,
     ) -> Result<Vec<SavedCopy>> {
         lacking.keys().try_for_each(|name| place.check_is_mounted(name))?;
-        let restic = if lacking.is_empty() { None } else { Restic::for_restore(service)? };
+        let restic = if lacking.is_empty() { None } else { Restic::for_restore(service, None)? };
         let Some(mut restic) = restic else { return Ok(Vec::new()) };
         let read = |restic: &Restic| {
             with_elapsed("Reading the volumes' repository", || {

@@ -15,7 +15,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::PASSWORD;
-use super::awaited::Awaited;
 use super::repository::{
     READ_CAPABILITIES, RESTORE_CAPABILITIES, Repository, as_user, callers_password,
 };
@@ -111,15 +110,15 @@ impl Restic {
     }
 
     /// The program for a restore, which may read another board's repository with that one's
-    /// password. `None` if no password is known.
-    pub fn for_restore(service: &Service) -> Result<Option<Restic>> {
+    /// password. The `rehearsed` one applies if the service leads to none. `None` if no password is known.
+    pub fn for_restore(service: &Service, rehearsed: Option<Repository>) -> Result<Option<Restic>> {
         let password = match callers_password() {
             Some(path) => path.into(),
             None if Path::new(PASSWORD).exists() => PASSWORD.into(),
             None => return Ok(None),
         };
-        let rehearsed = |error| Awaited::read().and_then(|record| record.repository).ok_or(error);
-        Ok(Some(Restic { password, ..Restic::new(Repository::of(service).or_else(rehearsed)?)? }))
+        let repository = Repository::of(service).or_else(|error| rehearsed.ok_or(error))?;
+        Ok(Some(Restic { password, ..Restic::new(repository)? }))
     }
 
     /// One of restic's commands, with its first `arguments`.

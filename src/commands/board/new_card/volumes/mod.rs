@@ -61,7 +61,9 @@ impl VolumeRestore {
         let k3s = board.k3s()?;
         let own = Volumes::of(board)?;
         own.check_is_mounted("")?;
-        let restic = Restic::for_restore(service)?;
+        let mut awaited = Awaited::read();
+        let rehearsed = awaited.as_ref().and_then(|record| record.repository.clone());
+        let restic = Restic::for_restore(service, rehearsed)?;
         // After `k3s leave`, the store stays off.
         let is_running = service.found.is_running();
         let mut claims = if is_running { read_claims(board)? } else { Vec::new() };
@@ -74,7 +76,6 @@ impl VolumeRestore {
         let Catalog { mut copies, boards, has_unreadable } =
             restic.as_ref().map(read).transpose()?.unwrap_or_default();
         let record = K3sRecord::find(&carried_files(service));
-        let mut awaited = Awaited::read();
         // An agent's new card may have another name than its last one, whose copies are the newest.
         let former = awaited.as_ref().and_then(|awaited| awaited.host.as_ref());
         let known = Saved::read(&own).and_then(|saved| saved.sequence);
