@@ -42,13 +42,14 @@ const SKIPPED: [&str; 9] = [
     "registry diff monday.db",
 ];
 
-/// The files that append flags to a `restore` whose line they get from elsewhere.
-const APPEND_TO_RESTORE: [&str; 5] = [
-    "backup/timeline/read.rs",
-    "model/volumes/fill.rs",
-    "new_card/volumes/mod.rs",
-    "restore/journal.rs",
-    "undo/report.rs",
+/// The files that append flags to a line from elsewhere, each with the command of that line.
+const APPEND_TO: [(&str, &str); 6] = [
+    ("backup/timeline/read.rs", "restore"),
+    ("cluster/agent/mod.rs", "cluster install"),
+    ("model/volumes/fill.rs", "restore"),
+    ("new_card/volumes/mod.rs", "restore"),
+    ("restore/journal.rs", "restore"),
+    ("undo/report.rs", "restore"),
 ];
 
 /// The files that join a list of flags. Elsewhere, a flag without a space before it is another
@@ -183,9 +184,8 @@ impl Review {
     fn add(&mut self, path: &str, literals: &[String]) {
         // The empty name stands for the global flags.
         let mut names = vec![String::new()];
-        if APPEND_TO_RESTORE.iter().any(|file| path.ends_with(file)) {
-            names.push("restore".to_owned());
-        }
+        let appended_to = APPEND_TO.iter().filter(|(file, _)| path.ends_with(file));
+        names.extend(appended_to.map(|(_, command)| (*command).to_owned()));
         for advice in literals.iter().flat_map(|text| commands(text)) {
             self.checked += 1;
             match advice.parse() {

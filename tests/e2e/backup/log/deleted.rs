@@ -99,7 +99,7 @@ fn deleted_namespace_is_found_and_exported_after_a_compaction() {
     let compared = registry(&format!("{export} 15 --endpoints {}", server.url()));
     assert_eq!(kinds(&compared), all.replace(" CustomResourceDefinition", ""));
     assert!(
-        compared.success().contains("uid: null") && compared.stderr.contains("not in a backup")
+        compared.success().contains("uid: null") && compared.stderr.contains("not in an export")
     );
     assert!(registry(&format!("{export} 17")).stderr.contains("already being deleted"));
     registry(&format!("{export} 2")).failure(1, "has no namespace shop");
