@@ -308,7 +308,7 @@ fn clean_up(
         failure(format!(
             "cannot delete the keys under {}: {}",
             quote_bytes(&lossless::bytes(&args.prefix)),
-            exit.to_string()
+            exit
         ))
     })?;
     if args.auto_compact {

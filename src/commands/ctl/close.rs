@@ -20,6 +20,6 @@ impl Run for Close {
     fn run(self, line: &CommandLine) -> Result<(), CommandError> {
         let invocation = invocation("close", line, Consent { dry_run: false, yes: false })?;
         operation::check_target(&invocation.endpoints)?;
-        Ok(close::run()?)
+        close::run()
     }
 }

@@ -77,13 +77,13 @@ fn switch(args: &SwitchArgs, line: &CommandLine) -> Result<(), CommandError> {
     let timeout = timeout(args.wait)?;
     if !args.ssh {
         require_single(&args.boards, args.ssh_user.as_deref(), args.out.as_deref())?;
-        return Ok(single::switch(args, &invocation)?);
+        return single::switch(args, &invocation);
     }
     if args.no_tls || args.low_wear || args.continues || args.fresh {
         return Err(misuse("--no-tls, --low-wear, --continue and --fresh are for a single server"));
     }
     let options = ssh_options(args.ssh_user.as_deref(), args.out.as_deref(), invocation.consent)?;
-    Ok(coordinator::run(Direction::Switch, boards(&args.boards)?, &options, timeout)?)
+    coordinator::run(Direction::Switch, boards(&args.boards)?, &options, timeout)
 }
 
 fn leave(args: &LeaveArgs, line: &CommandLine) -> Result<(), CommandError> {
@@ -91,10 +91,10 @@ fn leave(args: &LeaveArgs, line: &CommandLine) -> Result<(), CommandError> {
     let timeout = timeout(args.wait)?;
     if !args.ssh {
         require_single(&args.boards, args.ssh_user.as_deref(), args.out.as_deref())?;
-        return Ok(single::leave(args, &invocation)?);
+        return single::leave(args, &invocation);
     }
     let options = ssh_options(args.ssh_user.as_deref(), args.out.as_deref(), invocation.consent)?;
-    Ok(coordinator::run(Direction::Leave, boards(&args.boards)?, &options, timeout)?)
+    coordinator::run(Direction::Leave, boards(&args.boards)?, &options, timeout)
 }
 
 /// Validates `--wait`.

@@ -26,9 +26,9 @@ impl Run for RestoreArgs {
             return Err(misuse(format!("--at: {why}")));
         }
         if self.volumes {
-            return Ok(restore::volumes(volume_query(&self)?, self.no_resume, &invocation)?);
+            return restore::volumes(volume_query(&self)?, self.no_resume, &invocation);
         }
-        Ok(restore::run(&self, read_identities(&self.identity)?, &invocation)?)
+        restore::run(&self, read_identities(&self.identity)?, &invocation)
     }
 }
 

@@ -205,7 +205,7 @@ fn run(command: &Command, identities: &[String], options: &Options) -> Result<()
     let outcome = coordinator::run(command, options)?;
     let terms = Terms { identities, accepts_loss: options.consent.yes };
     let invited = grow::invite(command, &outcome.reached, &terms, &options.ssh);
-    Ok(CommandError::all(outcome.incomplete.into_iter().chain(invited.err()).collect())?)
+    CommandError::all(outcome.incomplete.into_iter().chain(invited.err()).collect())
 }
 
 /// Validates `--out` and `--days`.

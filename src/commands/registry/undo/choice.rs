@@ -25,7 +25,7 @@ impl UndoCommand<'_> {
     /// Returns `None` if there are none to read.
     fn list_backups(&self) -> Result<Option<Backups>> {
         let view = self.cluster.past.view;
-        Ok(view.tolerate_missing_backups(Backups::list(view, self.line))?)
+        view.tolerate_missing_backups(Backups::list(view, self.line))
     }
 
     /// Returns whether they were readable.

@@ -122,11 +122,11 @@ impl Run for Undo {
             if is_noted(query.since) {
                 pause::close_interrupted(&command.invocation())?;
             }
-            return Ok(chosen.map(drop)?);
+            return chosen.map(drop);
         };
         mistake.undone_from = command.cluster.past.versions.end();
         command.undo(&mut mistake, query.since)?;
-        uncovered.map_or(Ok(()), |error| Err(error.into()))
+        uncovered.map_or(Ok(()), Err)
     }
 }
 

@@ -130,8 +130,8 @@ fn clear_store(service: &Service) -> Result<()> {
 pub fn convert(board: &Board, record: &mut Handover) -> Result<()> {
     let service = board.service()?;
     let settings = &board.k3s()?.settings;
-    clear_store(&service)?;
-    let scratch = Scratch::create(&settings)?;
+    clear_store(service)?;
+    let scratch = Scratch::create(settings)?;
     let convert = |from: PathBuf, config: &Config| {
         enter::convert(&from, History::Keep, config, &|_, _, _| {})
     };
@@ -158,7 +158,7 @@ pub fn retire(board: &Board, record: &mut Handover) -> Result<()> {
     let _etcd = lock_held_etcd(board, record)?;
     // Bramble takes etcd's address. `cluster install` adds the other members and the certificates.
     k3s.drop_in.write(&k3s.drop_in.with_endpoint(EMBEDDED_ETCD_URL))?;
-    if let (Datastore::Etcd(dir), Some(kept)) = (k3s.datastore(&service), &record.etcd_member) {
+    if let (Datastore::Etcd(dir), Some(kept)) = (k3s.datastore(service), &record.etcd_member) {
         rename(&DataDir::at(&dir).member, kept)?;
         println_escaped!("Moved etcd's data to {}.", kept.display());
     }
@@ -195,8 +195,8 @@ pub fn start(board: &Board, record: &mut Handover, timeout: Duration) -> Result<
     let revision = service.start_for_revision()?;
     let is_server = matches!(k3s.role, Role::Server(_));
     if is_server
-        && (k3s.datastore(&service) != Datastore::Bramble
-            || !matches!(facts::ask_for_bootstrap(&service), Ok(Some(_))))
+        && (k3s.datastore(service) != Datastore::Bramble
+            || !matches!(facts::ask_for_bootstrap(service), Ok(Some(_))))
     {
         return Err(failure("k3s would not find its cluster in Bramble's store"));
     }
@@ -204,7 +204,7 @@ pub fn start(board: &Board, record: &mut Handover, timeout: Duration) -> Result<
     record.enter(Stage::Started)?;
     handover::release()?;
     if is_server {
-        k3s::await_start("Bramble", timeout, &|| has_written(&service, &k3s.settings, revision))?;
+        k3s::await_start("Bramble", timeout, &|| has_written(service, &k3s.settings, revision))?;
     }
     record.enter(Stage::Serving)
 }

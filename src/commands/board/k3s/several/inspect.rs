@@ -81,7 +81,7 @@ pub fn verified_record(board: &Board) -> Result<Handover> {
 /// longer ends as `record` says.
 pub fn lock_held_etcd(board: &Board, record: &Handover) -> Result<Option<EtcdMember>> {
     let service = board.service()?;
-    let Datastore::Etcd(dir) = board.k3s()?.datastore(&service) else { return Ok(None) };
+    let Datastore::Etcd(dir) = board.k3s()?.datastore(service) else { return Ok(None) };
     let etcd = EtcdMember::open(&DataDir::at(&dir).member, None, &service.config)?;
     if record.log_end == Some(LogEnd::of_etcd(&etcd)) {
         Ok(Some(etcd))
@@ -98,9 +98,9 @@ fn shows_writes(board: &Board, record: &Handover) -> bool {
         return false;
     };
     if service.found.is_stopped() {
-        return stopped_store_has_writes(&service, base) == Ok(true);
+        return stopped_store_has_writes(service, base) == Ok(true);
     }
-    !facts::written_after(&service, "/", base).is_empty()
+    !facts::written_after(service, "/", base).is_empty()
 }
 
 /// Whether the stopped service's store has writes after `base`. A lost store has none to keep, and

@@ -75,13 +75,13 @@ pub struct SharedDestination {
 pub fn issue() -> Result<Invitation> {
     let board = &Board::inspect();
     let service = board.service()?;
-    let files = capture(board, &carried_files(&service), None)?;
+    let files = capture(board, &carried_files(service), None)?;
     // kubeadm passes its keys on by itself.
     let files = Attachments::new(
         files.iter().filter(|file| !file.path().starts_with(KUBEADM_PKI)).cloned(),
     )?;
     let target = ServiceRecord::find(&files).backups;
-    let destination = target.destination.and(installed_destination(&service));
+    let destination = target.destination.and(installed_destination(service));
     Ok(Invitation {
         description: BASE64_STANDARD.encode(files.encode()),
         has_k3s: K3sRecord::find(&files).is_some(),

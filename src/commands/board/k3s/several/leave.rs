@@ -106,8 +106,8 @@ pub fn restore(board: &Board, record: &mut Handover, timeout: Duration) -> Resul
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
     let board = board.reinspect();
     let k3s = board.k3s()?;
-    reset_cluster(&k3s, &snapshot, timeout)?;
-    if !matches!(k3s.datastore(&service), Datastore::Etcd(_)) {
+    reset_cluster(k3s, &snapshot, timeout)?;
+    if !matches!(k3s.datastore(service), Datastore::Etcd(_)) {
         return Err(failure("k3s's restore has created no etcd"));
     }
     record.enter(Stage::Restored)
@@ -187,7 +187,7 @@ pub fn revert(board: &Board, record: &mut Handover) -> Result<()> {
     if let (Stage::Installed, Some(base)) = (record.stage, record.base_revision()) {
         let service = board.directories()?;
         service.stop()?;
-        if stopped_store_has_writes(&service, base).inspect_err(|_| service.undo_stop())? {
+        if stopped_store_has_writes(service, base).inspect_err(|_| service.undo_stop())? {
             service.undo_stop();
             record.has_served = true;
             record.enter(Stage::Started)?;
@@ -203,7 +203,7 @@ pub fn revert(board: &Board, record: &mut Handover) -> Result<()> {
     }
     let board = board.reinspect();
     let k3s = board.k3s()?;
-    if !matches!(k3s.datastore(&service), Datastore::Etcd(_)) {
+    if !matches!(k3s.datastore(service), Datastore::Etcd(_)) {
         return Err(failure("etcd's old data is missing").hint("mount its disk"));
     }
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
@@ -232,7 +232,7 @@ pub fn join(board: &Board, record: &mut Handover, server: &str, timeout: Duratio
             .into_iter()
             .min()
             .ok_or_else(|| failure(format!("{server} has no address")))?;
-        let token = missing_token(&k3s).map(|file| {
+        let token = missing_token(k3s).map(|file| {
             format!("token-file: {}\n", bramble_core::json::to_string(&file.to_string_lossy()))
         });
         folder::write(
@@ -263,10 +263,10 @@ pub fn abandon(board: &Board, record: &mut Handover) -> Result<()> {
 pub fn clean(board: &Board) -> Result<()> {
     let service = turn_off(board)?;
     let settings = &board.k3s()?.settings;
-    drop(Scratch::of(&settings));
-    folder::remove(join_file(&settings))?;
+    drop(Scratch::of(settings));
+    folder::remove(join_file(settings))?;
     service.move_store_aside(Aside::Old)?;
-    k3s_copy::remove(&settings)?;
+    k3s_copy::remove(settings)?;
     discard_staging(&service.config)?;
     folder::remove(CLUSTER_DROP_IN)?;
     Tuning::packaged().write()?;

@@ -88,8 +88,7 @@ impl Installation {
         let (name, text) = units.find(|(_, text)| subcommand(text) == Some("agent"))?;
         let joined = text.replace("\\\n", " ");
         let command = joined.lines().find_map(|line| line.trim().strip_prefix("ExecStart="))?;
-        let variables =
-            environment::read_file(&format!("{}/{name}.env", k3s::UNIT_DIRS[0])).ok()?;
+        let variables = environment::read_file(format!("{}/{name}.env", k3s::UNIT_DIRS[0])).ok()?;
         Settings::of(&shlex::split(command)?.join(" "), &Vec::from_iter(variables)).ok()
     }
 
