@@ -101,6 +101,14 @@ impl CommandError {
         CommandError { outcome: Aftermath::Unchanged, ..self }
     }
 
+    /// Makes this the error of the other board `name`, so that a refusal speaks only for that.
+    pub fn on_board(self, name: &str) -> CommandError {
+        if self.outcome == Aftermath::Unchanged {
+            return self.outcome(format!("Nothing was changed on {name}"));
+        }
+        self
+    }
+
     /// Makes this a part of a larger failure, of a command that may have made other changes.
     /// `words` precede the cause.
     pub fn within(self, words: &str) -> CommandError {

@@ -110,8 +110,9 @@ impl Steps<'_> {
         let files = folder_files(&self.options.dir.join(&board.name)).map_err(failure)?;
         let request = ClusterRequest::Install { files, flags, is_attended: has_terminal() };
         let name = &board.name;
-        self.request(board, &request)
-            .map_err(|error| error.within(&format!("cannot install the folder of {name}:")))
+        self.request(board, &request).map_err(|error| {
+            error.on_board(name).within(&format!("cannot install the folder of {name}:"))
+        })
     }
 
     /// Has the agent on `board` carry out `request` as root.
@@ -142,7 +143,7 @@ impl Steps<'_> {
         }
         println_lossy!("\nThese steps remain:\n");
         self.print(remaining);
-        Err(failure(failures.join("; ")).remedy(format!(
+        Err(failure(failures.join(". Also, ")).remedy(format!(
             "Correct the cause, and {}, or run the remaining steps",
             self.rollout.retry
         )))
