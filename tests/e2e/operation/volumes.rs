@@ -399,6 +399,14 @@ fn system_slow_agent_gets_its_last_files_or_a_warning_after_any_mishap() {
 }
 
 #[test]
+fn system_slow_new_card_keeps_its_repository_if_backups_end_before_the_first_run() {
+    let Some(site) = boot() else { return };
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
+    assert_files_return(&site);
+    site.prints(&format!("bramble backup --off --yes; {RUN}"), &["Saved 1 volume"]);
+}
+
+#[test]
 fn system_slow_rehearsal_gets_the_volumes_and_saves_none() {
     let Some(site) = boot() else { return };
     site.ok(&format!("bramble backup /mnt/usb; {RUN}"));

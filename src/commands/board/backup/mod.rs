@@ -216,6 +216,9 @@ impl BackupArgs {
             );
         }
         if let Some(agreement) = operation.agree(&plan)? {
+            if change.destination.as_ref().is_none_or(volumes::setup::is_default_dir) {
+                volumes::setup::keep_repository(service);
+            }
             change.apply(service, &activation)?;
             if is_new_choice || !self.recipient.is_empty() {
                 remaining::print_boards(service, &recipients);

@@ -1,5 +1,7 @@
 //! The part of `backup DIR` that turns the volumes' job on.
 
+use std::path::Path;
+
 use bramble_core::backup::Destination;
 use bramble_core::go::format_bytes;
 use bramble_core::host::free_bytes;
@@ -14,7 +16,7 @@ use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::saved::Saved;
 use crate::board::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use crate::board::model::volumes::tree::{MARKERS, Tree};
-use crate::board::model::volumes::{Volumes, claims, restic};
+use crate::board::model::volumes::{PASSWORD, Volumes, claims, restic};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Plan, Result, failure};
@@ -35,8 +37,7 @@ impl VolumeSetup {
     /// `None` for the package's own directory, which is no place for the volumes' copies.
     pub fn inspect(board: &Board, destination: &Destination) -> Option<VolumeSetup> {
         let service = board.service().ok()?;
-        if matches!(destination, Destination::Directory(dir) if dir.as_os_str() == DEFAULT_BACKUP_DIR)
-        {
+        if is_default_dir(destination) {
             return None;
         }
         let choice = Choice::read();
@@ -155,6 +156,23 @@ impl VolumeSetup {
             }
         }
         Ok(())
+    }
+}
+
+/// Whether `destination` is the package's own directory.
+pub fn is_default_dir(destination: &Destination) -> bool {
+    matches!(destination, Destination::Directory(dir) if dir.as_os_str() == DEFAULT_BACKUP_DIR)
+}
+
+/// Keeps the present repository in use once the backups no longer lead to it. The job records it too,
+/// but may not have run yet on this card.
+pub fn keep_repository(service: &Service) {
+    if let Ok(repository) = Repository::of(service)
+        && Path::new(PASSWORD).exists()
+        && !repository.is_missing()
+    {
+        // A full card must not keep the owner from turning the backups off. The job then fails.
+        _ = repository.remember();
     }
 }
 
