@@ -21,6 +21,8 @@ JUSTIFIED_DIFFERENCES=(
     '^. (/etc/systemd/system/k3s.service.env: holds|k3s.service: runs with) K3S_TOKEN='
     # Each card has its own latest backup there.
     '^. /var/lib/rancher/k3s/server/db/bramble-backup\.[a-z.]*: holds '
+    # The upgrade has set the last release's snapshot aside.
+    '^< /var/lib/rancher/k3s/server/db/bramble-backup\.old-1[/:]'
     # The embedded etcd from before the switch has left these behind.
     '^< /var/lib/rancher/k3s/server/(db|tls)/etcd'
 )

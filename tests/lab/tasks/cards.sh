@@ -385,6 +385,9 @@ check_recovered() {
     as_root "$1" journalctl --unit='bramble*' >"$box/logged"
     ! grep -aFf "$box/secrets" "$box/logged" || fail "no secret should be logged"
     [ "$(kubectl -n kube-system get secrets -o name | grep -c node-password)" = ${#members[@]} ] || fail "each node should keep its name"
+    # The last release left the volumes' timer off for a bucket. A new card gets it with its backups.
+    [ "$destination" = /mnt/usb ] ||
+        set -- "$@" '^> (/etc/systemd/system/timers.target.wants/bramble-volumes.timer: is l|bramble.service: Before bramble-volumes.service$)'
     check_configuration "$@"
 }
 
