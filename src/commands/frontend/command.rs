@@ -1,4 +1,4 @@
-//! What makes an argh struct a command. Its doc comments are its help.
+//! Registers an argh struct as a command. The struct's doc comments are the command's help.
 //!
 //! A command of etcdctl collects its positional arguments in one undocumented `args`, whose
 //! `arg_name` is its synopsis. It checks their number itself, because etcdctl has an error text for

@@ -9,7 +9,7 @@ use super::values::{duration, split_lists};
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 const DEFAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a command gets beside its own arguments.
+/// The context that a command gets beside its own arguments, such as the global flags.
 pub struct CommandLine {
     /// The name under which the program runs.
     pub program: &'static str,

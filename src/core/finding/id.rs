@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Severity;
 
-/// Who may read a finding's message and command on the status page.
+/// The visibility of a finding's message and command on the status page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
     /// Anyone who can reach a listener. The texts have only figures, members, and key prefixes that

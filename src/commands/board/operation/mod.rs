@@ -1,8 +1,8 @@
 //! The entry of every command that changes this board.
 //!
-//! [`run`] checks the target, takes the lock, inspects the [`Board`], and reads all records of unfinished commands. The
-//! command then plans, asks through [`Operation::agree`], and acts. Last, [`run`] publishes the
-//! board's new state.
+//! [`run`] checks the target, takes the lock, inspects the [`Board`], and reads all records of
+//! unfinished commands. The command then plans, asks through [`Operation::agree`], and acts. Last,
+//! [`run`] publishes the board's new state.
 //!
 //! ```text
 //! admission.rs  which command may follow an unfinished one, without I/O

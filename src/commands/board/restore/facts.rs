@@ -1,4 +1,5 @@
-//! What a restore finds before it chooses a state, and what follows from an interrupted run.
+//! Inspects the backups and the present store for a restore, and decides how to continue an
+//! interrupted run.
 
 use bramble_core::backup::{At, Ledger, Source, Timeline};
 use bramble_core::error::Fault;

@@ -57,7 +57,7 @@ const APPEND_TO: [(&str, &str); 6] = [
 const JOIN_FLAGS: [&str; 3] =
     ["board/backup/mod.rs", "board/backup/remaining.rs", "restore/arguments.rs"];
 
-/// What ends a command within a text.
+/// The delimiters that end a command within a message.
 const COMMAND_ENDS: [&str; 8] = ["`", "\n", "  ", ";", " |", " &&", " 2>", ")"];
 
 /// The value of each placeholder. It is valid as a name, a path, a number and a revision.

@@ -1,5 +1,5 @@
-//! What the server itself knows about Kubernetes's data. The server has no keys, so the facts in an
-//! encrypted or malformed object stay unknown.
+//! Decodes and classifies Kubernetes's data in the server. The server has no encryption keys, so it
+//! cannot read the fields of an encrypted object, nor those of a malformed one.
 //!
 //! | Module | Job |
 //! |---|---|

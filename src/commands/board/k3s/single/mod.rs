@@ -67,7 +67,7 @@ fn inspect(board: &Board) -> Result<Node> {
 }
 
 impl SwitchArgs {
-    /// What `--continue` or `--fresh` asks for. The caller has checked that at most one is given.
+    /// The choice of `--continue` or `--fresh`. The caller has checked that at most one is given.
     fn choice(&self) -> Option<Choice> {
         either(self.continues, self.fresh)
             .map(|continues| if continues { Choice::Continue } else { Choice::Fresh })

@@ -105,8 +105,8 @@ fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
     }
 }
 
-/// What a dead card would cost. The headline names the store's loss, or the volumes' if the store's
-/// backups are healthy.
+/// The data loss if the card failed now. The headline names the store's loss, or the volumes' if the
+/// store's backups are healthy.
 fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let mut store = store_loss(status, findings);
     let Some(volumes) = status.health.figures.volumes() else { return store };
