@@ -216,7 +216,7 @@ impl BackupArgs {
             );
         }
         if let Some(agreement) = operation.agree(&plan)? {
-            if change.destination.as_ref().is_none_or(volumes::setup::is_default_dir) {
+            if change.destination.as_ref().is_none_or(plan::is_default_dir) {
                 volumes::setup::keep_repository(service);
             }
             change.apply(service, &activation)?;

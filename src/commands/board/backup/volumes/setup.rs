@@ -8,7 +8,7 @@ use bramble_core::host::free_bytes;
 use bramble_core::plural::counted;
 
 use crate::board::machine::folder;
-use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::model::backups::plan::is_default_dir;
 use crate::board::model::board::Board;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::{self, Awaited};
@@ -157,11 +157,6 @@ impl VolumeSetup {
         }
         Ok(())
     }
-}
-
-/// Whether `destination` is the package's own directory.
-pub fn is_default_dir(destination: &Destination) -> bool {
-    matches!(destination, Destination::Directory(dir) if dir.as_os_str() == DEFAULT_BACKUP_DIR)
 }
 
 /// Keeps the present repository in use once the backups no longer lead to it. The job records it too,

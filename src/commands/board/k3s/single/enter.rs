@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use bramble_core::backup::{Destination, Identities, Progress, new_cluster};
+use bramble_core::backup::{Identities, Progress, new_cluster};
 use bramble_core::config::Config;
 use bramble_core::data_dir::DataDir;
 use bramble_core::migrate::{self, EtcdMember, History, Options, Outcome};
@@ -17,8 +17,8 @@ use super::proposal::Proposal;
 use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
 use crate::board::disk::relocate_without_store;
 use crate::board::machine::folder;
-use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::{self, Aside, Store, Summary};
+use crate::board::model::backups::plan::is_default_dir;
 use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::model::board::Board;
 use crate::board::model::k3s::files::keep_aside;
@@ -369,10 +369,10 @@ pub fn back_up(board: &Board) -> Result<()> {
     let destination = installed_destination(service);
     let backed_up = destination.iter().try_for_each(|_| back_up_now(service));
     backed_up.map_err(|error| error.remedy("Remove the cause, and run `sudo bramble backup`"))?;
-    if destination
-        .is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR)))
-    {
-        println_escaped!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
+    if destination.as_ref().is_none_or(is_default_dir) {
+        println_escaped!(
+            "Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL"
+        );
     }
     Ok(())
 }

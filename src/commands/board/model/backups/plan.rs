@@ -73,7 +73,7 @@ pub fn check_destination(text: &str, is_dir: bool) -> Result<(), String> {
 /// How often changes are sent to `destination`. A bucket charges for each request.
 pub fn log_interval(destination: &Destination) -> Duration {
     match destination {
-        Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR) => DEFAULT_LOG_INTERVAL,
+        _ if is_default_dir(destination) => DEFAULT_LOG_INTERVAL,
         Destination::Directory(_) => Duration::from_secs(10),
         Destination::Bucket(_) => Duration::from_secs(60),
     }
@@ -133,6 +133,11 @@ pub fn mount_holder(point: &Path) -> Option<String> {
         .map(escape)
         .collect();
     (!name.is_empty()).then(|| format!("bramble-backup-mount@{name}.service"))
+}
+
+/// Whether `destination` is the package's own directory.
+pub fn is_default_dir(destination: &Destination) -> bool {
+    matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR))
 }
 
 #[cfg(test)]
