@@ -233,7 +233,7 @@ pub fn finish(board: &Board, recipient: &str, operation: &Operation) -> Result<(
     }
     // Only a switch has staged a folder.
     if staged_folder().exists() {
-        etcd_duties::assume(board, &k3s.settings, Encryption::of(recipient), operation)?;
+        etcd_duties::assume(board, Encryption::of(recipient), operation)?;
     }
     enter::back_up(&board.reinspect())?;
     Handover::remove()

@@ -242,7 +242,7 @@ fn check_switch(
     report: &mut Report,
 ) -> Result<()> {
     let (_, proposal) = propose(node)?;
-    report.undecided_place = etcd_duties::undecided_place(&node.board(), &node.k3s.settings)?;
+    report.undecided_place = etcd_duties::undecided_place(&node.board())?;
     report.points = proposal.points();
     report.warnings = proposal.warnings;
     report.risks.extend(proposal.risks);

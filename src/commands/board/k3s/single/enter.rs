@@ -76,12 +76,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
             && Snapshots::of(&node.k3s.settings).destination.is_some()
             && operation.agree(&retry)?.is_some()
         {
-            etcd_duties::take_over_snapshots(
-                &node.board(),
-                &node.k3s.settings,
-                Encryption::Off,
-                operation,
-            )?;
+            etcd_duties::take_over_snapshots(&node.board(), Encryption::Off, operation)?;
             if node.board().reinspect().service()?.has_default_backups() {
                 return Err(failure("the backups stay on this card")
                     .remedy("Remove the cause above, and run this again"));
@@ -357,7 +352,7 @@ fn finish(node: &Node, journal: Journal, operation: &Operation) -> Result<()> {
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some())
         || node.facts.has_lost_snapshot_place
     {
-        etcd_duties::assume(&node.board(), &node.k3s.settings, Encryption::Off, operation)?;
+        etcd_duties::assume(&node.board(), Encryption::Off, operation)?;
     }
     let backed_up = back_up(&node.board().reinspect());
     journal.remove().and(backed_up).and(remounted)

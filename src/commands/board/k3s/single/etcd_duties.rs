@@ -22,18 +22,13 @@ const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
 
 /// Runs once k3s is up on Bramble. `encryption` has the key that the owner has already saved for
 /// the backups, if any.
-pub fn assume(
-    board: &Board,
-    settings: &Settings,
-    encryption: Encryption,
-    operation: &Operation,
-) -> Result<()> {
-    if let Err(why) = remove_finalizers(settings) {
+pub fn assume(board: &Board, encryption: Encryption, operation: &Operation) -> Result<()> {
+    if let Err(why) = remove_finalizers(&board.k3s()?.settings) {
         println_escaped!(
             "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's k3s.md."
         );
     }
-    take_over_snapshots(board, settings, encryption, operation)
+    take_over_snapshots(board, encryption, operation)
 }
 
 /// The plan's sentence about backups that the `card` sends to `place`.
@@ -49,8 +44,10 @@ pub fn announce(card: &Card, place: &Destination) -> String {
 
 /// The bucket or share of k3s's snapshots, if the backups would go there without the owner's choice
 /// about their encryption, and it may get a new key.
-pub fn undecided_place(board: &Board, settings: &Settings) -> Result<Option<String>> {
-    let Some(destination) = Snapshots::of(settings).destination else { return Ok(None) };
+pub fn undecided_place(board: &Board) -> Result<Option<String>> {
+    let Some(destination) = Snapshots::of(&board.k3s()?.settings).destination else {
+        return Ok(None);
+    };
     let card = plan_card(board, destination, Encryption::Off)?;
     let place =
         card.undecided_destination().filter(|place| new_key::check_may_offer(place).is_ok());
@@ -89,11 +86,10 @@ pub fn plan_card(board: &Board, destination: Destination, encryption: Encryption
 /// bucket or a share.
 pub fn take_over_snapshots(
     board: &Board,
-    settings: &Settings,
     encryption: Encryption,
     operation: &Operation,
 ) -> Result<()> {
-    let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
+    let Snapshots { destination, bucket_retention, .. } = Snapshots::of(&board.k3s()?.settings);
     let place = destination.as_ref().map(ToString::to_string);
     let board = &board.reinspect();
     let mut service = board.service()?.clone();
