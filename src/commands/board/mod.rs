@@ -20,7 +20,7 @@
 //! 1. Declare its argh struct in its `arguments.rs`, and list that in `ctl/commands.rs`.
 //! 2. Give it a [`Kind`](operation::Kind), and say in `operation/admission.rs` what may follow it if
 //!    it is interrupted.
-//! 3. Call [`operation::run`], which takes the lock and passes the [`Board`](model::board::Board).
+//! 3. Call [`operation::run`], which takes the lock, keeps the journal and passes the [`Board`](model::board::Board).
 //! 4. Gather the facts from that, and decide in a function without I/O.
 //! 5. Ask through [`Operation::agree`](operation::Operation::agree). Change nothing before that.
 //! 6. Take the steps. After one that changes a unit or its settings, call `Board::reinspect`. A rerun

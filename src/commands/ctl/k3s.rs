@@ -10,7 +10,7 @@ use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::arguments::{LeaveArgs, StepArgs, SwitchArgs};
 use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single;
-use crate::board::model::k3s::journal::Direction;
+use crate::board::model::journal::Direction;
 use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::remote::ssh::Ssh;
 use crate::board::report::{self, Assessment};

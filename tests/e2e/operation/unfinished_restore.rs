@@ -27,8 +27,9 @@ fn system_repeated_age_is_refused() {
 #[test]
 fn system_restore_is_given_up_for_the_present_store() {
     let Some(Interrupted { site, .. }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
-    // A failing card has damaged the record, and has had no space for the note.
-    site.ok("echo damaged >/var/lib/bramble-restore/revision; rm -f /var/lib/bramble-unfinished-1.restore");
+    // A failing card has damaged the record, and has had no space for the first entry.
+    site.ok("echo damaged >/var/lib/bramble-restore/revision");
+    site.ok(r#"sed -i '/^."restore"/d' /var/lib/bramble-journal-1.jsonl"#);
     site.ok("umount /mnt/usb; bramble restore /var/lib/bramble --yes");
     site.assert_has_reached("bramble");
 }

@@ -29,6 +29,7 @@ use super::model::service::Service;
 use super::model::service::encryption::{CHOICES, Encryption, KeyPolicy};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::model::board::Board;
+use crate::board::model::journal::Arguments;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
 pub use arguments::BackupArgs;
@@ -44,7 +45,7 @@ impl BackupArgs {
         let is_change = self.off || self.has_new_settings();
         operation::run(
             Kind::Backup,
-            is_change.then(|| self.command()),
+            is_change.then(|| self.to_arguments()),
             invocation,
             |board, operation| {
                 let board = &with_proven_settings(board, operation)?;
@@ -74,6 +75,12 @@ impl BackupArgs {
                 }
             },
         )
+    }
+
+    /// The command's entry in the journal.
+    fn to_arguments(&self) -> Arguments {
+        let is_private = self.destination.iter().any(|text| Destination::is_url(text));
+        Arguments { is_private, ..Arguments::public(self.command()) }
     }
 
     /// The command line, for any working directory.

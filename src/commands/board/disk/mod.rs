@@ -33,6 +33,7 @@ use super::new_card::{Arrival, Card, EarlierBackups, Incoming, Phase};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use super::report::print_step_after_replacement;
 use crate::board::model::board::Board;
+use crate::board::model::journal::Arguments;
 use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 
@@ -53,9 +54,12 @@ pub fn show_location() -> Result<()> {
 impl DiskArgs {
     /// Runs the command.
     pub fn run(&self, invocation: &Invocation) -> Result<()> {
-        operation::run(Kind::Disk, Some(self.command()), invocation, |board, operation| {
-            self.change(board, operation)
-        })
+        operation::run(
+            Kind::Disk,
+            Some(Arguments::public(self.command())),
+            invocation,
+            |board, operation| self.change(board, operation),
+        )
     }
 
     /// The named directory. The caller of [`DiskArgs::run`] has checked that there is one.

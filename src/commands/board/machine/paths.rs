@@ -16,12 +16,19 @@ pub const OWNERS_VARIABLES: &str = "/etc/default/bramble";
 
 // Every command
 
-/// With a dot and the command's name, the note of a command that has begun to act. In this format,
-/// 1, it holds the command line.
-pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
+/// The commands that have not finished. Its name has the version of its format.
+pub const JOURNAL: &str = "/var/lib/bramble-journal-1.jsonl";
 /// With a dot and the name of a step, the record that the step remains for the owner. In this
 /// format, 1, it holds one line of detail, which for the volumes is JSON.
 pub const REMAINING: &str = "/var/lib/bramble-remaining-1";
+
+// The records of releases up to 0.10.0, which `model/journal/earlier.rs` describes and converts
+
+pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
+pub const RESTORE_UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";
+pub const RESTORE_BACKUP: &str = "/var/lib/bramble-restore/backup";
+pub const RESTORE_COMMAND: &str = "/var/lib/bramble-restore/command";
+pub const SWITCH_RECORD: &str = "/var/lib/bramble-k3s.json";
 
 // `backup`
 
@@ -41,12 +48,6 @@ pub const TRIAL_VARIABLES: &str = "/run/bramble-backup.env";
 pub const RESTORE_DIR: &str = "/var/lib/bramble-restore";
 /// The revision of the last restored store.
 pub const RESTORE_REVISION: &str = "/var/lib/bramble-restore/revision";
-/// Exists until that store serves.
-pub const RESTORE_UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";
-/// The name of the chosen backup.
-pub const RESTORE_BACKUP: &str = "/var/lib/bramble-restore/backup";
-/// The command line of that restore.
-pub const RESTORE_COMMAND: &str = "/var/lib/bramble-restore/command";
 /// The salvage, which is saved before its store is moved aside.
 pub const SALVAGE: &str = "/var/lib/bramble-restore/salvage.db";
 /// The directory for carried files that have no known place.
@@ -86,8 +87,6 @@ pub const CLIENT_DIR: &str = "/etc/bramble-client";
 pub const TUNING_DROP_IN: &str = "/etc/systemd/system/bramble.service.d/k3s.conf";
 /// Those that it gives k3s's unit. k3s's uninstaller leaves the file.
 pub const K3S_DROP_IN: &str = "/etc/systemd/system/k3s.service.d/bramble.conf";
-/// The record of an unfinished change of one server.
-pub const SWITCH_JOURNAL: &str = "/var/lib/bramble-k3s.json";
 /// Holds the next file, and the board's folder until it is installed.
 pub const HANDOVER_DIR: &str = "/var/lib/bramble-handover";
 /// The record of an unfinished change of several servers.

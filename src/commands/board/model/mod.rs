@@ -4,6 +4,7 @@
 //! pki/          the cluster's CA, its keys and the roster
 //! remote/       requests to members, and ssh
 //! service/      the systemd service: its state, its settings and its restart
+//! journal/      the commands that have not finished
 //! k3s/          k3s's installation, and how it relates to the store
 //! board.rs      both of those, as one command sees them
 //! volumes/      the local volumes, and their copies in restic's repository
@@ -17,6 +18,7 @@
 pub mod backups;
 pub mod board;
 pub mod description;
+pub mod journal;
 pub mod k3s;
 pub mod lockout;
 pub mod pki;

@@ -64,7 +64,7 @@ pub struct Situation {
 }
 
 impl Kind {
-    /// The command's name, which is also the extension of its note.
+    /// The command's name, which is also the key of its entry in the journal.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Backup => "backup",

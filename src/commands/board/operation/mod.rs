@@ -17,14 +17,15 @@ pub mod outage;
 pub mod pending;
 
 use std::cell::{Cell, RefCell};
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::path::Path;
 
 use bramble_core::backup::Destination;
 use bramble_core::config::lossless;
 use bramble_core::escape::{shell_argument, shell_word};
 
 use super::machine::{access, folder};
+use super::model::journal::{Arguments, Journal};
 use super::model::remaining::Remaining;
 use super::model::remote::membership::is_local;
 use super::model::service::Unit;
@@ -51,8 +52,9 @@ pub struct Operation {
     pub consent: Consent,
     /// Whether an earlier run of this command was interrupted.
     pub is_resumed: bool,
-    /// The path and the text of the command's note.
-    note: Option<(PathBuf, String)>,
+    kind: Kind,
+    /// The command's entry in the journal, if it has one.
+    arguments: Option<Arguments>,
     /// Whether a plan has been agreed to or, in a dry run, printed.
     has_begun: Cell<bool>,
     /// The parts of its job that the command could not do.
@@ -70,11 +72,11 @@ impl Agreement<'_> {
     }
 }
 
-/// Runs `command`. After an interruption, the status names `line`. A command has none if it keeps a
+/// Runs `command`. After an interruption, the status names the line of its `arguments`. A command has none if it keeps a
 /// record of its own from its first change on, or leaves nothing to continue.
 pub fn run<T>(
     kind: Kind,
-    line: Option<String>,
+    arguments: Option<Arguments>,
     invocation: &Invocation,
     command: impl FnOnce(&Board, &Operation) -> Result<T>,
 ) -> Result<T> {
@@ -85,11 +87,11 @@ pub fn run<T>(
         pending::admit(kind, &board).map(|()| (lock, board))
     };
     let (_lock, board) = enter().map_err(CommandError::unchanged)?;
-    let path = pending::note_path(kind);
     let operation = Operation {
         consent: invocation.consent,
-        is_resumed: path.exists(),
-        note: line.map(|line| (path, line)),
+        is_resumed: Journal::read().begun.contains_key(kind.name()),
+        kind,
+        arguments,
         has_begun: Cell::new(false),
         undone: RefCell::default(),
     };
@@ -107,13 +109,9 @@ pub fn run<T>(
     // Without its records, a command that is interrupted and repeated would start over. Nothing
     // slow may therefore follow their removal.
     let publish = pending::prepare_publishing(&board);
-    // After a failure, the error names the next step. A note that cannot be removed only keeps the
-    // status warning.
-    if let Some((path, _)) = &operation.note {
-        _ = fs::remove_file(path);
-    }
-    let closed =
-        if result.is_ok() && has_begun { pending::close(kind.completes()) } else { Ok(()) };
+    // After a failure, the error names the next step, so the command's own entry ends too.
+    let completed = if result.is_ok() && has_begun { kind.completes() } else { &[] };
+    let closed = pending::close(operation.arguments.is_some().then_some(kind), completed);
     publish();
     closed.and(result).and_then(|value| CommandError::all(operation.undone.take()).map(|()| value))
 }
@@ -140,9 +138,11 @@ impl Operation {
             if self.has_begun.get() { error.outcome("The steps above were taken") } else { error }
         })?;
         self.has_begun.set(true);
-        if let Some((path, line)) = &self.note {
+        if let Some(arguments) = &self.arguments {
             // A full card must not keep the owner from moving the store or its backups off it.
-            _ = folder::write_private(path, line);
+            _ = Journal::update(|journal| {
+                journal.begun.insert(self.kind.name().to_owned(), arguments.clone());
+            });
         }
         Ok(Some(Agreement(self)))
     }

@@ -1,19 +1,12 @@
-//! Reads the records of the commands that have not finished, for the next command and for the
-//! status.
+//! Tells the next command and the status which commands have not finished.
 //!
-//! The records are the two journals of `k3s`, the record of `restore`, the link that `disk` leaves,
-//! and the trial settings of `backup`. Apart from `k3s`, each command also writes its command line
-//! to `/var/lib/bramble-unfinished-1.NAME` before its first change, and removes that note when it
-//! ends. The server shows the findings in `/run/bramble-unfinished-1.json`. A step that remains for
-//! the owner has the record `/var/lib/bramble-remaining-1.STEP`, which holds k3s's pid and start
-//! time, the backups' former destination, or in JSON the volumes that have their files.
-//! `/var/lib/bramble-volumes/saved-2.json` lists the volumes' last copies. These names
-//! have the version of their format.
+//! Besides the [`Journal`], that follows from the record of a hand-over, the link that `disk` leaves,
+//! and the trial settings of `backup`. The server shows the findings in
+//! `/run/bramble-unfinished-1.json`, whose name has the version of its format.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bramble_core::backup::Destination;
 use bramble_core::data_dir::DataDir;
 use bramble_core::escape::shell_word;
 use bramble_core::finding::Severity::{self, Warning};
@@ -22,21 +15,20 @@ use bramble_core::server::UNFINISHED_COMMANDS;
 
 use super::admission::{Kind, Progress, Situation};
 use crate::board::machine::folder::{self, Readers};
-use crate::board::machine::paths::{
-    CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE,
-};
+use crate::board::machine::paths::{CLUSTER_DROP_IN, SALVAGE};
 use crate::board::model::backups::settings::is_on_trial;
 use crate::board::model::board::Board;
+use crate::board::model::journal::{self, Arguments, Journal};
+use crate::board::model::k3s::Handover;
 use crate::board::model::k3s::handover::{IF_LOST, UNFINISHED};
 use crate::board::model::k3s::state::can_resume;
-use crate::board::model::k3s::{Handover, Journal};
 use crate::board::model::lockout;
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::Unit;
 use crate::board::report::Assessment;
 use crate::terminal::{CommandError, Result, failure};
 
-/// The commands that leave a note, in the order in which to continue them.
+/// The commands that have an entry with their arguments, in the order in which to continue them.
 const NOTED: [Kind; 7] = [
     Kind::Disk,
     Kind::Restore,
@@ -50,8 +42,7 @@ const NOTED: [Kind; 7] = [
 /// A command that was interrupted, or still runs.
 pub struct Pending {
     progress: Progress,
-    /// The command line that continues it.
-    line: String,
+    arguments: Arguments,
 }
 
 /// All unfinished commands, as far as this user can read their records. A damaged record is left to
@@ -61,69 +52,47 @@ pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
     if let Ok(Some(record)) = Handover::read() {
         all.push(Pending {
             progress: Progress::HandingOver { has_the_data: record.stage.runs_bramble() },
-            line: record.command_line(),
+            arguments: Arguments::public(record.command_line()),
         });
     }
-    if let Ok(Some(journal)) = Journal::read() {
+    let journal = Journal::read();
+    if let Some(record) = &journal.switch {
         let is_current = Assessment::take()
             .is_ok_and(|assessment| assessment.facts.as_ref().is_some_and(can_resume));
         all.push(Pending {
             progress: Progress::Switching { is_current },
-            line: journal.command.line().into(),
+            arguments: Arguments::public(record.command.line()),
         });
     }
     let empty = data_dir.map(DataDir::at).filter(|dirs| !dirs.member.exists());
-    all.extend(NOTED.into_iter().filter_map(|kind| read_one(kind, empty.as_ref())));
+    all.extend(NOTED.into_iter().filter_map(|kind| read_one(&journal, kind, empty.as_ref())));
     all
 }
 
-/// Reads the command's own record, or else its note. `empty` is the service's data directory, if
-/// that has no store.
-fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
-    let note = note(kind);
+/// The furthest record of the command `kind`. `empty` is the service's data directory, if that has
+/// no store.
+fn read_one(journal: &Journal, kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
+    let begun = journal.begun.get(kind.name());
     let moved_to = empty.and_then(|dirs| fs::read_link(dirs.moved_link()).ok());
-    let (progress, line) = match (kind, moved_to) {
-        (Kind::Disk, Some(target)) => {
-            (Progress::Moved, format!("sudo bramble disk {}", shell_word(&target)))
+    let (progress, arguments) = match (kind, moved_to, &journal.replacement) {
+        (Kind::Disk, Some(target), _) => {
+            let line = format!("sudo bramble disk {}", shell_word(&target));
+            (Progress::Moved, Arguments::public(line))
         }
-        (Kind::Restore, _) if unfinished_restore().is_some() => {
-            (Progress::Restoring, restore_line(empty.is_some()))
+        (Kind::Restore, _, Some(replacement)) => {
+            let mut arguments = replacement.arguments.clone();
+            // The agreement does not hold for a store that may have had writes since.
+            if replacement.yes && empty.is_some() {
+                arguments.line += " --yes";
+            }
+            (Progress::Restoring, arguments)
         }
-        (Kind::Backup, _) if note.is_none() && is_on_trial() => {
-            (Progress::Begun(kind), "sudo bramble backup".into())
+        (Kind::Backup, ..) if begun.is_none() && is_on_trial() => {
+            (Progress::Begun(kind), Arguments::public("sudo bramble backup"))
         }
-        _ => (Progress::Begun(kind), note?),
+        _ => (Progress::Begun(kind), begun?.clone()),
     };
-    Some(Pending { progress, line })
-}
-
-/// The source and the selection of an unfinished restore. They are empty if the record is damaged.
-pub fn unfinished_restore() -> Option<String> {
-    Path::new(RESTORE_UNFINISHED)
-        .exists()
-        .then(|| fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default())
-}
-
-/// The command line of the last restore. Its `--yes` must not be kept for a store that may have had
-/// writes since.
-pub fn restore_line(keeps_yes: bool) -> String {
-    let line =
-        fs::read_to_string(RESTORE_COMMAND).unwrap_or_else(|_| "sudo bramble restore".into());
-    if keeps_yes { line } else { line.trim_end_matches(" --yes").into() }
-}
-
-/// The value that an unfinished command has given to `flag`.
-pub fn noted_value(kind: Kind, flag: &str) -> Option<String> {
-    shlex::split(&note(kind)?)?.into_iter().skip_while(|word| word != flag).nth(1)
-}
-
-/// The command line in the note of an unfinished command.
-pub fn note(kind: Kind) -> Option<String> {
-    fs::read_to_string(note_path(kind)).ok()
-}
-
-pub(super) fn note_path(kind: Kind) -> PathBuf {
-    Path::new(NOTE).with_added_extension(kind.name())
+    Some(Pending { progress, arguments })
 }
 
 /// Fails if an unfinished command must be continued before `kind` can run.
@@ -139,10 +108,10 @@ pub(super) fn admit(kind: Kind, board: &Board) -> Result<()> {
         is_cluster_member: Path::new(CLUSTER_DROP_IN).exists(),
     };
     if let Some(pending) = all.iter().find(|pending| !pending.progress.admits(kind, situation)) {
-        return Err(refusal(&pending.way_out(&service.config.data_dir), &pending.line));
+        return Err(refusal(&pending.way_out(&service.config.data_dir), &pending.arguments.line));
     }
     for pending in &all {
-        println_escaped!("Note: `{}` was interrupted.", pending.line);
+        println_escaped!("Note: `{}` was interrupted.", pending.arguments.line);
     }
     Ok(())
 }
@@ -155,17 +124,23 @@ pub fn refusal(way_out: &str, line: &str) -> CommandError {
         .remedy(format!("{way_out}. Otherwise, continue it with: {line}"))
 }
 
-/// Removes the records of these commands. If a power cut undoes this, their next run merely repeats
-/// its last step.
-pub(super) fn close(kinds: &[Kind]) -> Result<()> {
-    for kind in kinds {
-        folder::remove_unsynced(note_path(*kind))?;
-    }
-    if kinds.contains(&Kind::Restore) {
+/// Removes the entry of the command that has `ended`, and all records of the `completed` ones. If a
+/// power cut undoes this, their next run merely repeats its last step.
+pub(super) fn close(ended: Option<Kind>, completed: &[Kind]) -> Result<()> {
+    let ends_restore = completed.contains(&Kind::Restore);
+    if ends_restore {
         folder::remove_unsynced(SALVAGE)?;
-        folder::remove_unsynced(RESTORE_UNFINISHED)?;
     }
-    Ok(())
+    let result = Journal::update(|journal| {
+        for kind in ended.iter().chain(completed) {
+            journal.begun.remove(kind.name());
+        }
+        if ends_restore {
+            journal.replacement = None;
+        }
+    });
+    // The command's own entry only keeps the status warning if it cannot be removed.
+    if completed.is_empty() { Ok(()) } else { result }
 }
 
 /// Tells the running server of the unfinished commands and steps, other than those in k3s's
@@ -192,8 +167,11 @@ fn publish_with(others: impl Fn() -> Vec<Finding>) {
     let mut published = None;
     // A command may end, and publish that, between the reading and the writing.
     loop {
+        let journal = Journal::read();
         let mut findings = Vec::from_iter(
-            NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))),
+            NOTED
+                .into_iter()
+                .filter_map(|kind| Some(read_one(&journal, kind, None)?.public_finding(kind))),
         );
         findings.extend(others());
         if published.as_ref() == Some(&findings) {
@@ -225,7 +203,7 @@ impl Pending {
             Progress::HandingOver { .. } => {
                 return Finding::new(FindingId::SwitchUnfinished, UNFINISHED)
                     .with_severity(severity)
-                    .run(self.line.clone());
+                    .run(self.arguments.line.clone());
             }
             Progress::Switching { .. } => {
                 (FindingId::SwitchUnfinished, "A change of k3s's datastore")
@@ -244,25 +222,19 @@ impl Pending {
         };
         Finding::new(id, format!("{subject} has not finished: unless it still runs, repeat it."))
             .with_severity(severity)
-            .run(self.line.clone())
+            .run(self.arguments.line.clone())
     }
 
     /// The report for the status page. Its readers must not learn a bucket's options, or where a
     /// key is.
     fn public_finding(&self, kind: Kind) -> Finding {
-        let file = if self.progress == Progress::Restoring {
-            RESTORE_COMMAND.into()
+        let Arguments { line, is_private, .. } = &self.arguments;
+        let shown = if *is_private {
+            format!("sudo cat {}", journal::file_of(kind.name()))
         } else {
-            note_path(kind)
+            line.clone()
         };
-        let is_private = shlex::split(&self.line).is_none_or(|words| {
-            words.iter().any(|word| word == "--identity" || Destination::is_url(word))
-        });
-        self.finding(Warning).run(if is_private {
-            format!("sudo cat {}", file.display())
-        } else {
-            self.line.clone()
-        })
+        self.finding(Warning).run(shown)
     }
 
     /// The sentence for an owner who cannot continue the command.
@@ -275,11 +247,11 @@ impl Pending {
                 format!("To keep a store that is in place, run `sudo bramble restore {dir}`")
             }
             Progress::Moved => format!("If the new disk is lost, run `sudo bramble disk {dir}`"),
-            Progress::Begun(kind) if !note_path(kind).exists() => {
+            Progress::Begun(kind) if !Journal::read().begun.contains_key(kind.name()) => {
                 "Its trial settings also end with a reboot".into()
             }
             Progress::Begun(kind) => {
-                format!("To give it up, run `sudo rm {}`", note_path(kind).display())
+                format!("To give it up, run `{}`", journal::removal_line(kind.name()))
             }
         }
     }

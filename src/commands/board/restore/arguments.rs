@@ -1,9 +1,10 @@
 //! The arguments of `restore`, and the command lines that repeat them.
 
 use argh::{ArgsInfo, FromArgs};
-use bramble_core::backup::{At, Selection};
+use bramble_core::backup::{At, Destination, Selection};
 use bramble_core::escape::shell_argument;
 
+use crate::board::model::journal::Arguments;
 use crate::board::operation::location_word;
 use crate::terminal::Consent;
 
@@ -115,6 +116,13 @@ impl RestoreArgs {
             _ => self.at.clone(),
         };
         words.join(" ") + &RestoreArgs { at, ..self.clone() }.selection()
+    }
+
+    /// The command's entry in the journal.
+    pub(super) fn to_arguments(&self) -> Arguments {
+        let is_private =
+            !self.identity.is_empty() || self.source().is_some_and(Destination::is_url);
+        Arguments { is_private, ..Arguments::public(self.command()) }
     }
 
     /// The flags that select a state within the source, each after a space.

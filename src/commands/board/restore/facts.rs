@@ -11,7 +11,7 @@ use super::source::{self, Reader};
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::backups::{back_up, k3s_copy};
 use crate::board::model::board::Board;
-use crate::board::operation::{Operation, pending};
+use crate::board::operation::Operation;
 use crate::terminal::{Result, failure, misuse};
 
 /// The backups of a source, if it is a destination.
@@ -91,7 +91,7 @@ impl RestoreFacts {
                 listing = Ok(None);
             }
         }
-        let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
+        let is_same = journal.line() == Some(&request.command());
         let facts = RestoreFacts {
             is_resumed: operation.is_resumed,
             is_same,
@@ -113,7 +113,8 @@ impl RestoreFacts {
         if self.is_repeated && self.journal.has_restored(store.revision) {
             // An age names a later moment now, and the owner may mean either.
             if !self.is_same && matches!(request.moment(), Some(At::Time(_))) {
-                let remedy = format!("First continue it with: {}", pending::restore_line(false));
+                let line = self.journal.line().unwrap_or_default();
+                let remedy = format!("First continue it with: {line}");
                 return Err(failure("an earlier restore with the same --at has not finished")
                     .remedy(remedy));
             }

@@ -1,15 +1,11 @@
-//! The files that one restore leaves for the next.
+//! The files that one restore leaves for the next, beside its [`Replacement`] in the journal.
 //!
 //! | File | Contents | Lifetime |
 //! |---|---|---|
 //! | `revision` | The revision of the last restored store, in decimal | Until the package is purged |
-//! | `unfinished` | The source of that restore, as reports name it, and the flags that select a state | Until the command has ended |
-//! | `command` | Its command line, for `bramble status` | Until the next restore |
-//! | `backup` | The name of the scheduled backup that it has chosen, if any | Until the next restore |
 //! | `salvage.db` | A snapshot of the old store, if that is the state to restore | Until the command has ended |
 //! | `files/` | Carried files that were not put back | Until the package is purged |
 
-use std::fs;
 use std::path::Path;
 
 use bramble_core::backup::{BackupFile, Source};
@@ -18,10 +14,8 @@ use bramble_core::server::DatedRevision;
 
 use super::arguments::RestoreArgs;
 use crate::board::machine::folder;
-use crate::board::machine::paths::{
-    RESTORE_BACKUP, RESTORE_COMMAND, RESTORE_DIR, RESTORE_REVISION, RESTORE_UNFINISHED, SALVAGE,
-};
-use crate::board::operation::pending::unfinished_restore;
+use crate::board::machine::paths::{RESTORE_DIR, RESTORE_REVISION, SALVAGE};
+use crate::board::model::journal::{Journal, Replacement};
 use crate::terminal::Result;
 
 /// The record of the last restore.
@@ -29,14 +23,14 @@ pub struct LastRestore {
     /// Its revision, or 0. Clients may have seen it, even if its store is now unreadable and the
     /// clock is wrong.
     pub last: DatedRevision,
-    unfinished: Option<String>,
+    unfinished: Option<Replacement>,
 }
 
 impl LastRestore {
     /// Reads the record. A damaged revision counts as none, because the card may be failing.
     pub fn read() -> LastRestore {
         let last = DatedRevision::read(Path::new(RESTORE_REVISION));
-        LastRestore { last: last.unwrap_or_default(), unfinished: unfinished_restore() }
+        LastRestore { last: last.unwrap_or_default(), unfinished: Journal::read().replacement }
     }
 
     /// Whether a store at `revision` is the result of the interrupted restore. After a reboot, it
@@ -47,7 +41,12 @@ impl LastRestore {
 
     /// Whether the interrupted restore had the same `source`, and the same words for the state.
     pub fn resembles(&self, source: &Source, request: &RestoreArgs) -> bool {
-        self.unfinished == Some(label(source, request))
+        self.unfinished.as_ref().is_some_and(|last| last.label == label(source, request))
+    }
+
+    /// The command that continues the interrupted restore. It asks for confirmation.
+    pub fn line(&self) -> Option<&str> {
+        Some(&self.unfinished.as_ref()?.arguments.line)
     }
 
     /// Whether the last restore was interrupted or has failed.
@@ -56,7 +55,7 @@ impl LastRestore {
     }
 }
 
-/// Creates the directory of the journal.
+/// Creates the directory of these files.
 pub fn create() -> Result<()> {
     folder::create_dir(RESTORE_DIR, 0o700)
 }
@@ -70,14 +69,18 @@ pub fn begin(
     revision: i64,
 ) -> Result<()> {
     folder::write(RESTORE_REVISION, &format!("{revision}\n"))?;
-    folder::write(RESTORE_BACKUP, file.map_or("", |file| &file.name))?;
-    folder::write(RESTORE_COMMAND, &(request.command() + if request.yes { " --yes" } else { "" }))?;
-    folder::write(RESTORE_UNFINISHED, &label(source, request))
+    let replacement = Replacement {
+        arguments: request.to_arguments(),
+        yes: request.yes,
+        label: label(source, request),
+        backup: file.map(|file| file.name.clone()),
+    };
+    Journal::update(|journal| journal.replacement = Some(replacement))
 }
 
-/// The scheduled backup that the last restore has chosen.
+/// The scheduled backup that the interrupted restore has chosen.
 pub fn restored_file() -> Option<BackupFile> {
-    BackupFile::parse(&fs::read_to_string(RESTORE_BACKUP).ok()?, 0)
+    BackupFile::parse(&Journal::read().replacement?.backup?, 0)
 }
 
 fn label(source: &Source, request: &RestoreArgs) -> String {

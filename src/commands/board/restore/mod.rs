@@ -65,7 +65,7 @@ pub use arguments::RestoreArgs;
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &RestoreArgs, identities: Identities, invocation: &Invocation) -> Result<()> {
-    operation::run(Kind::Restore, Some(request.command()), invocation, |board, operation| {
+    operation::run(Kind::Restore, Some(request.to_arguments()), invocation, |board, operation| {
         restore(request, identities, board, operation)?;
         // The interrupted run may have been filling them.
         let is_due = operation.is_resumed && !operation.has_undone() && !request.no_resume;

@@ -11,13 +11,12 @@ use bramble_core::host::sim::SimRandom;
 
 use super::index;
 use crate::board::k3s::single::plan::{self, Choice, Leave, Switch};
+use crate::board::model::journal::Direction;
 use crate::board::model::k3s::facts::StoreFacts;
 use crate::board::model::k3s::installation::Activity;
 use crate::board::model::k3s::state::{self, LEAVE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH};
 use crate::board::model::k3s::token::Token;
-use crate::board::model::k3s::{
-    Datastore, Direction, Fit, K3sFacts, Role, State, StoreKind, Tokens,
-};
+use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, State, StoreKind, Tokens};
 
 const EVENTS: usize = 25;
 /// The number of steps of a command that is not interrupted.

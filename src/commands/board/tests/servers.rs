@@ -12,7 +12,8 @@ use bramble_core::host::sim::{self, SimRandom};
 use super::index;
 use crate::board::k3s::several::plan;
 use crate::board::k3s::several::protocol::{K3sServer, Report, Step};
-use crate::board::model::k3s::{Direction, Handover, LogEnd, Stage};
+use crate::board::model::journal::Direction;
+use crate::board::model::k3s::{Handover, LogEnd, Stage};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// More than any step has.

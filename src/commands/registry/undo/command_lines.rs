@@ -1,11 +1,13 @@
 //! Builds the commands that an undo prints, with the flags that select its backups.
 
+use bramble_core::backup::Destination;
 use bramble_core::escape::shell_argument;
 
 use super::super::View;
 use super::super::names::{NAMESPACES, Name, PREFIX};
 use super::admission::Refusal;
 use super::mistakes::Mistake;
+use crate::board::model::journal::Arguments;
 
 /// The command that brings back `name` as it was at `revision`.
 pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
@@ -19,6 +21,16 @@ pub fn repeat_command(mistake: &Mistake, view: &View) -> String {
         command_without_moment(mistake, view)
     } else {
         command_with_moment(mistake, view)
+    }
+}
+
+/// The journal's entry with the [`repeat_command`].
+pub fn arguments(mistake: &Mistake, view: &View) -> Arguments {
+    Arguments {
+        line: repeat_command(mistake, view),
+        is_private: !view.identity_files.is_empty()
+            || view.backup.as_deref().is_some_and(Destination::is_url),
+        since: (!mistake.wants_last_values).then_some(mistake.intact_at),
     }
 }
 

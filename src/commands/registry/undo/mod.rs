@@ -73,7 +73,8 @@ use super::past::{Past, Scope};
 use super::server::Server;
 use super::source::KeySource;
 use crate::board::k3s::pause;
-use crate::board::operation::{self, Invocation, Kind, pending};
+use crate::board::model::journal::Journal;
+use crate::board::operation::{self, Invocation, Kind};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::Format;
@@ -184,12 +185,12 @@ impl UndoCommand<'_> {
             return Ok(());
         };
         let invocation = self.invocation();
-        let note = command_lines::repeat_command(mistake, view);
+        let arguments = command_lines::arguments(mistake, view);
         let execution = Execution::new(self, mistake, objects);
         let execute_if =
             |is_agreed| if is_agreed { execution.run(&plane, restart) } else { Ok(()) };
         if restart == Some(ControllerRestart::K3s) {
-            operation::run(Kind::Undo, Some(note), &invocation, |_, operation| {
+            operation::run(Kind::Undo, Some(arguments), &invocation, |_, operation| {
                 execute_if(operation.agree(&description)?.is_some())
             })
         } else {
@@ -292,14 +293,14 @@ impl UndoCommand<'_> {
     }
 }
 
-/// Whether this board has the note of an interrupted undo that goes back to `since`, or that names
-/// no moment either. The note is a [`command_lines::repeat_command`].
+/// Whether this board's journal has an interrupted undo that goes back to `since`, or that names
+/// no moment either.
 fn is_noted(since: Option<At>) -> bool {
-    let noted = pending::noted_value(Kind::Undo, "--since");
+    let Some(noted) = Journal::read().begun.remove(Kind::Undo.name()) else { return false };
     match since {
-        Some(At::Revision(revision)) => noted == Some(revision.to_string()),
+        Some(At::Revision(revision)) => noted.since == Some(revision),
         Some(At::Time(_)) => false,
-        None => noted.is_none() && pending::note(Kind::Undo).is_some(),
+        None => noted.since.is_none(),
     }
 }
 

@@ -37,6 +37,7 @@ use crate::board::machine::folder::{
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::store::{Aside, Store, discard_staging};
 use crate::board::model::board::Board;
+use crate::board::model::journal::Arguments;
 use crate::board::model::k3s::handover::is_held;
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::record::{Record, read_list};
@@ -79,7 +80,7 @@ pub fn run(options: &InstallArgs, invocation: &Invocation) -> Result<()> {
         omit_details();
     }
     let line = if is_by_hand(path, &entry) { by_hand } else { "bramble cluster sync --ssh".into() };
-    operation::run(Kind::Install, Some(line), invocation, |board, operation| {
+    operation::run(Kind::Install, Some(Arguments::public(line)), invocation, |board, operation| {
         install(path, options, board, operation)
     })
 }

@@ -12,6 +12,7 @@ use bramble_core::pb::etcdserverpb::Member;
 use super::arguments::RecoverArgs;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::board::Board;
+use crate::board::model::journal::Arguments;
 use crate::board::model::remote::probe::{self, Probe, Target};
 use crate::board::model::remote::waiting::Waiting;
 use crate::board::model::service::{Service, Unit};
@@ -26,7 +27,7 @@ const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramb
 pub fn run(args: &RecoverArgs, invocation: &Invocation) -> Result<()> {
     operation::run(
         Kind::Recover,
-        Some("sudo bramble cluster recover".into()),
+        Some(Arguments::public("sudo bramble cluster recover")),
         invocation,
         |board, operation| recover(args.board.as_deref(), board, operation),
     )

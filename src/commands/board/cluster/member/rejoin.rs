@@ -29,6 +29,7 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::store::{Aside, Store, Summary};
 use crate::board::model::board::Board;
+use crate::board::model::journal::Arguments;
 use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
 use crate::board::model::remote::membership::{self, ClusterView, Quorum};
 use crate::board::model::remote::probe::{self, Probe, Target};
@@ -65,9 +66,12 @@ pub fn run(args: &RejoinArgs, invocation: &Invocation) -> Result<()> {
     let source = args.board.as_deref();
     let line =
         format!("sudo bramble cluster rejoin {}", source.map(shell_argument).unwrap_or_default());
-    operation::run(Kind::Rejoin, Some(line.trim_end().into()), invocation, |board, operation| {
-        rejoin(source, board, operation)
-    })
+    operation::run(
+        Kind::Rejoin,
+        Some(Arguments::public(line.trim_end())),
+        invocation,
+        |board, operation| rejoin(source, board, operation),
+    )
 }
 
 /// The same, within a command that holds the lock.

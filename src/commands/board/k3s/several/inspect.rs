@@ -21,11 +21,12 @@ use crate::board::k3s::single::{Wishes, etcd_duties};
 use crate::board::machine::store::open_stopped;
 use crate::board::model::backups::installed_destination;
 use crate::board::model::board::Board;
+use crate::board::model::journal::Direction;
 use crate::board::model::k3s::config::ENDPOINT;
 use crate::board::model::k3s::facts::{self, API_SERVERS};
 use crate::board::model::k3s::{
-    Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots,
-    Stage, elections,
+    Datastore, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots, Stage,
+    elections,
 };
 use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe, is_listening, resolve};

@@ -38,8 +38,9 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::protocol::{Report, Step};
+use crate::board::model::journal::Direction;
+use crate::board::model::k3s::Stage;
 use crate::board::model::k3s::handover::IF_LOST;
-use crate::board::model::k3s::{Direction, Stage};
 use crate::terminal::{Result, failure};
 
 /// The number of servers that a switch takes.

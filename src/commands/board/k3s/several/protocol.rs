@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::invitation::{Invitation, Terms};
 use crate::board::cluster::agent::ClusterRequest;
-use crate::board::model::k3s::{Direction, Handover, Stage};
+use crate::board::model::journal::Direction;
+use crate::board::model::k3s::{Handover, Stage};
 use crate::terminal::CommandError;
 
 /// A change to one board. Each can be repeated after an interruption.

@@ -21,12 +21,13 @@ use crate::board::machine::store::{self, Aside, Store, Summary};
 use crate::board::model::backups::plan::is_default_dir;
 use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::model::board::Board;
+use crate::board::model::journal::Original;
+use crate::board::model::journal::{Direction, SwitchRecord};
 use crate::board::model::k3s::files::keep_aside;
 use crate::board::model::k3s::installation::EXTRACTED_DIRS;
-use crate::board::model::k3s::journal::Original;
 use crate::board::model::k3s::{
-    Datastore, Direction, Journal, K3sRecord, Snapshots, StoreKind, carried_files, datastore,
-    elections, facts, installer,
+    Datastore, K3sRecord, Snapshots, StoreKind, carried_files, datastore, elections, facts,
+    installer,
 };
 use crate::board::model::prerequisites;
 use crate::board::model::service::encryption::Encryption;
@@ -130,9 +131,9 @@ fn carry_out(
     proposal: &Proposal,
     timeout: Duration,
     agreement: Agreement<'_>,
-) -> Result<Journal> {
+) -> Result<SwitchRecord> {
     let mut journal =
-        node.journal.clone().unwrap_or(Journal::new(Direction::Switch, node.facts.is_serving));
+        node.journal.clone().unwrap_or(SwitchRecord::new(Direction::Switch, node.facts.is_serving));
     journal.command = Direction::Switch;
     if !matches!(proposal.step, Switch::Adjust | Switch::Convert(_)) {
         // The datastore that an interrupted run has converted is no way back any more.
@@ -173,7 +174,7 @@ fn carry_out(
 }
 
 /// Stops k3s, and gives the service its settings and its store.
-fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Result<()> {
+fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut SwitchRecord) -> Result<()> {
     release::stop_k3s(node)?;
     node.check_k3s_is_unchanged()?;
     if !proposal.changes_service(node) {
@@ -192,7 +193,7 @@ fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Resul
 }
 
 /// Moves the stopped service's store aside.
-fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
+fn clear_store(node: &Node, step: &Switch, journal: &SwitchRecord) -> Result<()> {
     let config = &node.service.config;
     node.service.link_data_dir()?;
     // Clients could write until the stop.
@@ -224,7 +225,7 @@ fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
 }
 
 /// Gives the stopped service a verified conversion of `own`, and records that in `journal`.
-fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -> Result<()> {
+fn fill_store(node: &Node, own: &Own, history: History, journal: &mut SwitchRecord) -> Result<()> {
     let config = node.service.restore_config();
     let (from, cluster_id, etcd_member) = match own {
         Own::Sqlite(path) => (path, new_cluster(&config)?.0.cluster_id, None),
@@ -265,7 +266,7 @@ pub fn convert(
 fn commit(
     node: &Node,
     proposal: &Proposal,
-    journal: &Journal,
+    journal: &SwitchRecord,
     agreement: Agreement<'_>,
 ) -> Result<()> {
     node.check_k3s_is_unchanged()?;
@@ -333,7 +334,7 @@ fn needs_tombstone(node: &Node) -> bool {
 }
 
 /// Takes k3s's old database out of use, and takes a backup.
-fn finish(node: &Node, journal: Journal, operation: &Operation) -> Result<()> {
+fn finish(node: &Node, journal: SwitchRecord, operation: &Operation) -> Result<()> {
     if needs_tombstone(node) {
         sqlite::retire(&node.k3s.sqlite_path())?;
     }

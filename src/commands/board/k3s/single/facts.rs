@@ -12,9 +12,10 @@ use super::plan::refused;
 use crate::board::machine::folder;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::board::Board;
+use crate::board::model::journal::SwitchRecord;
 use crate::board::model::k3s::drop_in::Texts;
 use crate::board::model::k3s::facts::StoreFacts;
-use crate::board::model::k3s::{Datastore, Installation, Journal, K3sFacts, StoreKind};
+use crate::board::model::k3s::{Datastore, Installation, K3sFacts, StoreKind};
 use crate::board::model::pki::certificates;
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
@@ -28,7 +29,7 @@ pub struct Node {
     board: Board,
     pub service: Service,
     pub k3s: Installation,
-    pub journal: Option<Journal>,
+    pub journal: Option<SwitchRecord>,
     pub facts: K3sFacts,
     /// Present if the store is intact.
     pub store: Option<Summary>,
@@ -42,7 +43,7 @@ impl Node {
         service.check_disk_is_mounted()?;
         let store = Store::inspect(&service.config)?;
         let k3s = board.k3s()?.clone();
-        let journal = Journal::read()?;
+        let journal = SwitchRecord::read()?;
         let facts = K3sFacts::gather(
             &k3s,
             &service,

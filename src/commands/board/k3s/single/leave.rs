@@ -9,7 +9,8 @@ use bramble_core::pending_file::parent;
 use super::facts::Node;
 use super::plan::{self, Leave};
 use super::{release, sqlite};
-use crate::board::model::k3s::{Direction, Journal, StoreKind};
+use crate::board::model::journal::{Direction, SwitchRecord};
+use crate::board::model::k3s::StoreKind;
 use crate::board::model::service::{Restart, Unit, k3s};
 use crate::board::operation::Operation;
 use crate::board::report;
@@ -63,7 +64,7 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
             node.k3s.settings.main_file.display()
         );
     }
-    node.journal.clone().map_or(Ok(()), Journal::remove)
+    node.journal.clone().map_or(Ok(()), SwitchRecord::remove)
 }
 
 fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
@@ -76,7 +77,7 @@ fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
     if operation.agree(&Plan { lines, risks: risks(node), ..Plan::default() })?.is_none() {
         return Ok(());
     }
-    let mut journal = Journal::new(Direction::Leave, false);
+    let mut journal = SwitchRecord::new(Direction::Leave, false);
     journal.save()?;
     let mut commit = || {
         release::stop_both(node)?;

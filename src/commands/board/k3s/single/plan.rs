@@ -8,8 +8,9 @@ use bramble_core::go::format_bytes;
 use bramble_core::migrate::History;
 use bramble_core::pb::etcdserverpb::Member;
 
+use crate::board::model::journal::Direction;
 use crate::board::model::k3s::state::{self, CONTINUE, FRESH, RESTORE, SWITCH};
-use crate::board::model::k3s::{Datastore, Direction, Fit, K3sFacts, Role, State, StoreKind};
+use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, State, StoreKind};
 use crate::terminal::{CommandError, Result, failure};
 
 /// The largest SQLite database whose history is kept, in bytes. A larger one means that kine's
@@ -323,9 +324,9 @@ pub fn history(own: &Own, bytes: u64, fits: bool) -> (History, Option<String>) {
 mod tests {
     use super::*;
 
+    use crate::board::model::journal::Direction;
     use crate::board::model::k3s::facts::StoreFacts;
     use crate::board::model::k3s::installation::Activity;
-    use crate::board::model::k3s::journal::Direction;
     use crate::board::model::k3s::token::Token;
     use bramble_core::server::bootstrap_key;
 

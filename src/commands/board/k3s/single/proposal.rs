@@ -24,9 +24,8 @@ use crate::board::machine::folder::existing_part;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
 use crate::board::model::description;
-use crate::board::model::k3s::{
-    Datastore, Direction, Snapshots, StoreKind, carried_files, elections, state,
-};
+use crate::board::model::journal::Direction;
+use crate::board::model::k3s::{Datastore, Snapshots, StoreKind, carried_files, elections, state};
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::remount;
 use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};

@@ -7,8 +7,9 @@ use super::facts::Node;
 use super::sqlite;
 use crate::board::machine::store::{Aside, Store, discard_staging};
 use crate::board::model::backups::k3s_copy;
+use crate::board::model::journal::SwitchRecord;
 use crate::board::model::k3s::datastore::{self, SQLITE_ENDPOINT};
-use crate::board::model::k3s::{Datastore, Fit, Journal, StoreKind, drop_in};
+use crate::board::model::k3s::{Datastore, Fit, StoreKind, drop_in};
 use crate::board::model::service::k3s;
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure};
@@ -34,7 +35,7 @@ fn start_k3s(node: &Node) -> Result<()> {
 
 /// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the
 /// error to report.
-pub fn recover(node: &Node, journal: Journal, error: CommandError) -> CommandError {
+pub fn recover(node: &Node, journal: SwitchRecord, error: CommandError) -> CommandError {
     let facts = &node.facts;
     // k3s would start on an empty database, or on the one that an earlier switch has converted.
     let lacks_newest_data = match facts.datastore {
@@ -89,7 +90,7 @@ pub fn select_sqlite(node: &Node) -> Result<()> {
 
 /// Starts k3s, which has selected its own datastore, and moves a store that is only a copy out of
 /// the service's way.
-pub fn finish(node: &Node, journal: Journal) -> Result<()> {
+pub fn finish(node: &Node, journal: SwitchRecord) -> Result<()> {
     let service = &node.service;
     let config = &service.config;
     let is_etcd = match node.datastore_now()? {

@@ -18,8 +18,9 @@ use super::facts::Node;
 use super::release;
 use crate::board::machine::folder;
 use crate::board::machine::store::{self, Store, open_stopped};
-use crate::board::model::k3s::journal::Original;
-use crate::board::model::k3s::{Journal, StoreKind};
+use crate::board::model::journal::Original;
+use crate::board::model::journal::SwitchRecord;
+use crate::board::model::k3s::StoreKind;
 use crate::board::model::service::k3s;
 use crate::board::model::service::tuning::Tuning;
 use crate::terminal::progress::with_elapsed;
@@ -27,7 +28,7 @@ use crate::terminal::{CommandError, Result};
 
 /// Returns a k3s that ran on Bramble, and the service, to the settings that they had. Returns a
 /// sentence about the result.
-pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Result<String> {
+pub fn restore_settings(node: &Node, journal: SwitchRecord, previous: &Tuning) -> Result<String> {
     let changes_service = Tuning::read()? != *previous;
     k3s::stop()?;
     let restore = || {
@@ -44,7 +45,7 @@ pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Res
 
 /// Returns k3s to the datastore that it had, with any writes since then. Returns a sentence about
 /// the result.
-pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<String> {
+pub fn roll_back(node: &Node, journal: SwitchRecord, timeout: Duration) -> Result<String> {
     // Since an interrupted run, the store may have been restored, or may have gained members.
     let is_copy =
         StoreKind::of(&node.service, &Store::inspect(&node.service.config)?, Some(&journal))

@@ -10,11 +10,11 @@ use super::config::ENDPOINT;
 use super::datastore::{self, Datastore};
 use super::elections;
 use super::installation::{Activity, Installation, Role};
-use super::journal::{Direction, Journal};
 use super::record::K3sRecord;
 use super::snapshots::Snapshots;
 use super::token::{Fit, Tokens};
 use crate::board::machine::store::Store;
+use crate::board::model::journal::{Direction, SwitchRecord};
 use crate::board::model::pki::kubernetes::OWN_MEMBER;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::model::remote::probe;
@@ -96,7 +96,7 @@ pub struct K3sFacts {
 
 impl StoreKind {
     /// The kind of the service's `store`.
-    pub fn of(service: &Service, store: &Store, journal: Option<&Journal>) -> StoreKind {
+    pub fn of(service: &Service, store: &Store, journal: Option<&SwitchRecord>) -> StoreKind {
         match store {
             _ if service.config.initial_cluster.len() > 1 => StoreKind::Shared,
             Store::Missing | Store::Unfinished => StoreKind::Empty,
@@ -119,7 +119,7 @@ impl StoreKind {
 
 impl StoreFacts {
     /// The facts about a `store` that has been read in full.
-    pub fn of(service: &Service, store: &Store, journal: Option<&Journal>) -> StoreFacts {
+    pub fn of(service: &Service, store: &Store, journal: Option<&SwitchRecord>) -> StoreFacts {
         StoreFacts {
             kind: StoreKind::of(service, store, journal),
             bootstrap_key: store.intact().and_then(|store| Some(store.bootstrap.clone()?.key)),
@@ -130,7 +130,11 @@ impl StoreFacts {
     /// Asks the service, and opens none of the store's files, so it cannot disturb a start. Without
     /// an answer, the store is taken to hold the cluster of the carried token, or that of a k3s
     /// that runs on it.
-    pub fn ask(service: &Service, k3s: &Installation, journal: Option<&Journal>) -> StoreFacts {
+    pub fn ask(
+        service: &Service,
+        k3s: &Installation,
+        journal: Option<&SwitchRecord>,
+    ) -> StoreFacts {
         let has_id = |id: u64| {
             !service.is_running()
                 || service
@@ -173,7 +177,7 @@ impl K3sFacts {
         k3s: &Installation,
         service: &Service,
         store: StoreFacts,
-        journal: Option<&Journal>,
+        journal: Option<&SwitchRecord>,
     ) -> K3sFacts {
         let Installation { settings, drop_in, .. } = k3s;
         let carried = carried_files(service);
@@ -224,7 +228,7 @@ impl K3sFacts {
 
     /// The facts as far as the running service tells them.
     pub fn ask(k3s: &Installation, service: &Service) -> K3sFacts {
-        let journal = Journal::read().ok().flatten();
+        let journal = SwitchRecord::read().ok().flatten();
         K3sFacts::gather(
             k3s,
             service,

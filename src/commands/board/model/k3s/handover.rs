@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use bramble_core::migrate::EtcdMember;
 use serde::{Deserialize, Serialize};
 
-use super::journal::{Direction, FORMAT_VERSION, parse_record};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
+use crate::board::model::journal::Direction;
 use crate::board::model::service::{k3s, reload_units};
-use crate::terminal::Result;
+use crate::terminal::{Result, failure};
+
+const FORMAT_VERSION: u32 = 1;
 
 /// How far a board has come. `board/k3s/several/plan.rs` has the diagram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,7 +150,12 @@ impl Handover {
 
     /// Parses the text of a record.
     fn parse(text: &str) -> Result<Handover> {
-        parse_record(text, HANDOVER_JOURNAL)
+        let fields = serde_json::from_str(text)
+            .ok()
+            .filter(|fields: &serde_json::Value| fields["version"] == FORMAT_VERSION);
+        let record = fields.and_then(|fields| serde_json::from_value(fields).ok());
+        let cause = "the record of an interrupted `bramble k3s`, is damaged or too new";
+        record.ok_or_else(|| failure(format!("{HANDOVER_JOURNAL}, {cause}")))
     }
 
     /// Durably records that the board is at `stage`.

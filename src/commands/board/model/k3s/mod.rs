@@ -20,7 +20,6 @@
 //! installer.rs     the line that installs the recorded k3s
 //! coverage.rs      whether they have everything
 //! snapshots.rs     translates the settings of k3s's etcd snapshots
-//! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
 //! handover.rs      the same for several servers
 //! ```
 //!
@@ -74,7 +73,6 @@ pub mod files;
 pub mod handover;
 pub mod installation;
 pub mod installer;
-pub mod journal;
 pub mod keyring;
 pub mod names;
 pub mod node;
@@ -89,7 +87,6 @@ pub use datastore::Datastore;
 pub use facts::{K3sFacts, StoreKind, carried_files};
 pub use handover::{Handover, LogEnd, Stage};
 pub use installation::{Installation, Role};
-pub use journal::{Direction, Journal};
 pub use record::K3sRecord;
 pub use snapshots::Snapshots;
 pub use state::State;

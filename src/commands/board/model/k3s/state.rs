@@ -7,8 +7,8 @@ use bramble_core::server::K3sReport;
 use super::datastore::Datastore;
 use super::facts::{K3sFacts, StoreKind};
 use super::installation::{Activity, Role};
-use super::journal::Direction;
 use super::token::Fit;
+use crate::board::model::journal::Direction;
 
 /// The commands that a finding can name.
 pub const SWITCH: &str = Direction::Switch.line();
