@@ -13,6 +13,7 @@ use super::model::pki::roster::CLIENT_PORT;
 use super::model::service::tuning::{Tuning, has_plain_listener};
 use super::model::service::{Unit, reload_units};
 use super::operation::{self, Kind};
+use crate::board::steps::service::without_busy_listener;
 use crate::terminal::{CommandError, Result, failure};
 
 /// Runs the command.
@@ -54,5 +55,5 @@ fn check_is_stopped(unit: Option<&Unit>) -> Result<()> {
 /// port too.
 fn closed(present: Tuning) -> Tuning {
     let replaces_etcd = TcpListener::bind((Ipv4Addr::LOCALHOST, CLIENT_PORT)).is_err();
-    if replaces_etcd { present.closed() } else { present.closed().without_busy_listener() }
+    if replaces_etcd { present.closed() } else { without_busy_listener(present.closed()) }
 }

@@ -7,10 +7,11 @@
 //! |---|---|
 //! | This machine's files and disks | [`machine`] |
 //! | The models of what is installed | [`model`] |
+//! | The steps that report their progress | [`steps`] |
 //! | What several commands share | [`report`], [`follow`], [`operation`], [`new_card`] |
 //! | The commands | [`backup`], [`restore`], [`disk`], [`close`], [`cluster`], [`k3s`] |
 //!
-//! Only `model/service/` runs `systemctl`, and its one restart checks the quorum. Only
+//! The first two layers print nothing. Only `model/service/` runs `systemctl`, and only
 //! `machine/store/` inspects a store or moves it aside.
 //!
 //! # Adding a command
@@ -55,6 +56,7 @@ mod new_card;
 pub mod operation;
 pub mod report;
 pub mod restore;
+pub mod steps;
 #[cfg(test)]
 mod tests;
 

@@ -15,7 +15,12 @@ impl Run for DiskArgs {
         match (&self.dir[..], self.remount) {
             ([_], None) => Ok(DiskArgs::run(&self, &invocation)?),
             ([], None) if has_no_flags => Ok(show_location()?),
-            ([], Some(option)) if has_no_flags => Ok(remount::apply(option)?),
+            ([], Some(option)) if has_no_flags => {
+                if let Some(line) = remount::apply(option)? {
+                    println_escaped!("{line}");
+                }
+                Ok(())
+            }
             (_, Some(_)) => Err(misuse("--remount takes no other arguments")),
             _ => Err(misuse("name one directory, as in `sudo bramble disk /mnt/ssd`")),
         }

@@ -336,6 +336,20 @@ fn board_modules_use_no_higher_layer() {
     }
 }
 
+/// A plan can then use any model, and a command decides what its owner reads.
+#[test]
+fn models_of_the_board_print_nothing() {
+    let printers = ["println", "print_lines", "terminal::progress", "terminal::warn", "stdout()"];
+    for Source { file, module, code } in sources() {
+        if module[0] == "board"
+            && module.get(1).is_some_and(|name| name == "model" || name == "machine")
+        {
+            let used = printers.iter().find(|name| code.contains(*name));
+            assert_eq!(used, None, "{}", file.display());
+        }
+    }
+}
+
 #[test]
 fn pure_modules_do_no_io() {
     for source in sources().iter().filter(|source| PURE.contains(&source.module[0].as_str())) {

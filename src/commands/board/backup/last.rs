@@ -10,9 +10,10 @@ use bramble_core::host::system_time;
 
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::{Store, open_stopped};
-use crate::board::model::backups::carried;
 use crate::board::model::board::Board;
 use crate::board::operation::{self, Kind};
+use crate::board::steps::backups::carried;
+use crate::board::steps::store::inspect_store;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Result, failure, print_lines};
 
@@ -25,7 +26,7 @@ pub fn save_stopped(dir: &Path) -> Result<()> {
     let service = board.service()?;
     let config = &service.config;
     let dirs = config.dirs();
-    match Store::inspect(config)? {
+    match inspect_store(config)? {
         Store::Intact(store) if store.usage.is_none() => return Ok(()),
         // That is normal after `k3s leave`, so there is no message. It is no success, because a
         // disk may only be unmounted.

@@ -21,15 +21,17 @@ use bramble_core::config::lossless;
 use bramble_core::escape::shell_argument;
 
 use super::machine::paths::DEFAULT_BACKUP_DIR;
-use super::model::backups::change::{self, Change};
 use super::model::backups::settings::{self, is_on_trial};
-use super::model::backups::{back_up_now, environment, installed_destination, new_key, plan};
+use super::model::backups::{environment, installed_destination, plan};
 use super::model::lockout;
 use super::model::service::Service;
 use super::model::service::encryption::{CHOICES, Encryption, KeyPolicy};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::model::board::Board;
 use crate::board::model::journal::Arguments;
+use crate::board::steps::backups::change::{self, Change};
+use crate::board::steps::backups::{back_up_now, new_key};
+use crate::board::steps::restart::quorum_risk;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
 pub use arguments::BackupArgs;
@@ -263,7 +265,7 @@ fn with_proven_settings(board: &Board, operation: &Operation) -> Result<Board> {
     // Trial settings may be invalid.
     let service = board.service().or_else(|_| board.directories())?;
     if is_on_trial() {
-        let risks = Vec::from_iter(service.quorum_risk());
+        let risks = Vec::from_iter(quorum_risk(service));
         let plan =
             Plan { risks, ..Plan::new("Discarding the trial settings of an interrupted run.") };
         if operation.agree(&plan)?.is_some() {

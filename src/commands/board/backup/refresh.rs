@@ -15,8 +15,6 @@ use bramble_core::backup::Requests;
 use bramble_core::data_dir::DataDir;
 
 use super::watcher::{Watcher, unit_paths};
-use crate::board::model::backups::carried::refresh;
-use crate::board::model::backups::k3s_copy;
 use crate::board::model::board::Board;
 use crate::board::model::k3s::datastore::place_tombstone;
 use crate::board::model::k3s::installation::Activity;
@@ -25,6 +23,8 @@ use crate::board::model::service::{Unit, k3s};
 use crate::board::model::volumes::timer;
 use crate::board::operation::pending;
 use crate::board::report::{self, Assessment};
+use crate::board::steps::backups::carried::refresh;
+use crate::board::steps::backups::k3s_copy;
 use crate::terminal::Result;
 
 /// systemd sets this variable only for the commands that follow the end of a service.
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn path_unit_watches_every_place() {
         assert!(
-            crate::board::model::backups::carried::PLACES
+            crate::board::steps::backups::carried::PLACES
                 .into_iter()
                 .all(|place| super::unit_paths().any(|path| path.as_os_str() == place))
         );

@@ -2,10 +2,10 @@
 
 use bramble_core::backup::{Destination, K3S_COPIES, log_name};
 
-use crate::board::model::backups::k3s_copy;
 use crate::board::model::board::Board;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
+use crate::board::steps::backups::k3s_copy;
 
 /// Prints the command for the other boards, unless they are known to have the same `recipients`.
 pub fn print_boards(service: &Service, recipients: &str) {

@@ -25,7 +25,7 @@ use bramble_core::server::offline::check_stopped;
 use super::follow;
 use super::machine::folder;
 use super::machine::store::Store;
-use super::model::backups::{installed_destination, warn_of_shared_device};
+use super::model::backups::installed_destination;
 use super::model::description;
 use super::model::lockout;
 use super::model::service::{Service, remount};
@@ -34,6 +34,10 @@ use super::operation::{self, Invocation, Kind, Operation, location_word};
 use super::report::print_step_after_replacement;
 use crate::board::model::board::Board;
 use crate::board::model::journal::Arguments;
+use crate::board::steps::backups::change::warn_of_shared_device;
+use crate::board::steps::restart::quorum_risk;
+use crate::board::steps::service::ServiceSteps as _;
+use crate::board::steps::store::{inspect_store, lock_store};
 use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 
@@ -94,8 +98,8 @@ impl DiskArgs {
             return Ok(());
         }
         Staging::check_replaceable(&place.dir)?;
-        let present = Store::inspect(&service.config)?;
-        let (disk, _) = Store::lock(&place.found, None)?;
+        let present = inspect_store(&service.config)?;
+        let (disk, _) = lock_store(&place.found, None)?;
         println_escaped!(
             "Present store, in {}: {}",
             service.config.data_dir.display(),
@@ -179,7 +183,7 @@ impl DiskArgs {
     ) -> Result<()> {
         service.stop()?;
         let prepare = || {
-            let (present, lock) = Store::lock(&service.config.data_dir, None)?;
+            let (present, lock) = lock_store(&service.config.data_dir, None)?;
             // Clients could write until the stop.
             if self.decide(&present, disk)? != step {
                 return Err(failure("the present store has changed meanwhile")
@@ -235,7 +239,7 @@ fn stay(board: &Board, place: &StoreDir, operation: &Operation) -> Result<()> {
     if !service.found.is_running() {
         // A failing service would otherwise wait for its next attempt.
         service.stop()?;
-        start(service, &Store::inspect(&service.config)?)?;
+        start(service, &inspect_store(&service.config)?)?;
     }
     Ok(())
 }
@@ -292,7 +296,7 @@ fn headline(step: DiskAction, place: &StoreDir) -> String {
 /// The consequences to which the operator must agree.
 fn risks(service: &Service, place: &StoreDir, step: DiskAction) -> Vec<String> {
     let risks = [
-        service.quorum_risk(),
+        quorum_risk(service),
         volatility(parent(&place.dir)).map(|volatility| format!("the store would be {volatility}")),
         (step == DiskAction::AwaitRestore)
             .then(|| "the service gives up its missing store, and waits for a restore".to_owned()),

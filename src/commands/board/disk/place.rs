@@ -21,6 +21,7 @@ use crate::board::machine::paths::{
 use crate::board::model::board::Board;
 use crate::board::model::lockout;
 use crate::board::model::service::{Service, reload_units};
+use crate::board::steps::service::ensure_user;
 use crate::terminal::{CommandError, Result, failure};
 
 const NOTICE: &str = "# Written by `bramble disk`, which overwrites changes.";
@@ -103,7 +104,7 @@ impl StoreDir {
     /// Gives the directory's contents to the service's user, whose id may differ from card to card.
     pub fn give_to_service(&self) -> Result<()> {
         // systemd chooses the owner of its own directory.
-        let owner = self.mount.as_ref().map(|_| access::ensure_user(None)).transpose()?;
+        let owner = self.mount.as_ref().map(|_| ensure_user(None)).transpose()?;
         let give = || {
             chown(&self.dir, owner.map(|owner| owner.user), owner.map(|owner| owner.group))?;
             chown_tree(&self.dir.canonicalize()?, &self.dir.metadata()?)

@@ -21,6 +21,7 @@ use super::plan::{DiskAction, holds_data, is_copy};
 use crate::board::machine::folder;
 use crate::board::machine::store::{self, Aside, Store};
 use crate::board::model::service::Service;
+use crate::board::steps::store::{inspect_member, move_store};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Result, failure};
 
@@ -78,8 +79,7 @@ pub fn relocate_without_store(place: &StoreDir, service: &Service) -> Result<()>
 }
 
 fn move_aside(data_dir: &Path, store: &Store) -> Result<(), Fault> {
-    store::move_aside(data_dir, None, if holds_data(store) { Aside::Old } else { Aside::Unused })
-        .map(drop)
+    move_store(data_dir, None, if holds_data(store) { Aside::Old } else { Aside::Unused }).map(drop)
 }
 
 /// The copy gets its name only once it is durable and verified.
@@ -95,7 +95,7 @@ fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<()> {
         Ok(rustix::fs::syncfs(dir)?)
     });
     copied.at("copy the store to", &to.root)?;
-    let copy = Store::of_member(&staging.member)?;
+    let copy = inspect_member(&staging.member)?;
     let last_index = |store: &Store| store.intact().map(|store| store.last_index);
     if !is_copy(original, &copy) || last_index(original) != last_index(&copy) {
         return Err(failure(format!("the copy in {} differs from the store", to.root.display()))

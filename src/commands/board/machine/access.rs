@@ -14,7 +14,7 @@ use bramble_core::host::Owner;
 use super::program;
 use crate::terminal::{Result, failure};
 
-const USER: &str = "bramble";
+pub const USER: &str = "bramble";
 /// Directories that the unit's sandbox hides, or that a reboot empties.
 pub const UNUSABLE: [&str; 7] =
     ["/home", "/root", "/run", "/dev", "/tmp", "/var/tmp", "/var/lib/private"];
@@ -34,11 +34,8 @@ pub fn find_user() -> Option<Owner> {
     id("-u").zip(id("-g")).map(|(user, group)| Owner { user, group })
 }
 
-/// The fixed user, which is created if it is missing: with `preferred_id`, if that is free.
-pub fn ensure_user(preferred_id: Option<u32>) -> Result<Owner> {
-    if let Some(owner) = find_user() {
-        return Ok(owner);
-    }
+/// Creates the fixed user: with `preferred_id`, if that is free.
+pub fn create_user(preferred_id: Option<u32>) -> Result<Owner> {
     let flags =
         "--system --user-group --no-create-home --home-dir=/nonexistent --shell=/usr/sbin/nologin";
     let add =
@@ -46,7 +43,6 @@ pub fn ensure_user(preferred_id: Option<u32>) -> Result<Owner> {
     if preferred_id.is_none_or(|id| add(&["--uid", &id.to_string()]).is_err()) {
         add(&[]).map_err(|error| error.within(&format!("cannot create the user {USER}:")))?;
     }
-    println_detail!("Created the system user {USER}, which owns the service's files.");
     find_user().ok_or_else(|| failure(format!("cannot find the ids of the user {USER}")))
 }
 

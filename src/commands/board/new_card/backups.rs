@@ -7,10 +7,10 @@ use bramble_core::backup::Destination;
 use crate::board::machine::disks;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
-use crate::board::model::backups::change::{self, Change};
 use crate::board::model::backups::{installed_destination, settings};
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::KeyPolicy;
+use crate::board::steps::backups::change::{self, Change};
 use crate::terminal::{CommandError, Result};
 
 /// The backups that a board has had.

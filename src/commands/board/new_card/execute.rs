@@ -10,18 +10,19 @@ use super::plan::{CardStep, Phase};
 use super::{Card, file, volumes};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
-use crate::board::model::backups::change::Change;
 use crate::board::model::board::Board;
 use crate::board::model::description::{KUBEADM_PKI, variables};
 use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
 use crate::board::model::k3s::{K3sRecord, Role, carried_files, installer, node};
+use crate::board::model::service::Service;
 use crate::board::model::service::encryption::{self, KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
-use crate::board::model::service::{Restart, Service};
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::saved::Saved;
 use crate::board::model::volumes::{RESTORE, Volumes, timer};
 use crate::board::operation::Agreement;
+use crate::board::steps::backups::change::Change;
+use crate::board::steps::restart::{Restart, restart_service};
 use crate::board::{follow, report};
 use crate::terminal::{Result, failure};
 
@@ -69,7 +70,7 @@ impl Card {
             CardStep::SelectCluster { was_server } => {
                 select_cluster(&board.reinspect(), *was_server)?
             }
-            CardStep::ForgetPassword(name) => node::forget_password(service, name),
+            CardStep::ForgetPassword(name) => forget_password(service, name),
             CardStep::ShowProblem => report::print_problem(),
             CardStep::ResumeBackups(destination, policy) => {
                 if let Err(error) = self.resume(destination, policy, phase, board) {
@@ -124,7 +125,7 @@ impl Card {
                 let board = board.reinspect();
                 let changed = board.service()?;
                 if variables::is_restart_due(changed)?
-                    && let Err(error) = changed.restart(Restart::IfSpare)
+                    && let Err(error) = restart_service(changed, Restart::IfSpare)
                 {
                     agreement
                         .leave_undone(error.within("the service's new settings are not in force:"));
@@ -175,6 +176,20 @@ impl Card {
             Some(risk) => Err(failure(risk.clone())),
             None => change.apply(service, &activation),
         }
+    }
+}
+
+/// Lets a new card register as the node `name`. A failure is only a warning.
+fn forget_password(service: &Service, name: &str) {
+    let secret = node::password_secret(name);
+    match node::delete_password(service, &secret) {
+        Ok(false) => {}
+        Ok(true) => println_escaped!(
+            "Deleted the Secret {secret}, so that k3s accepts the new card's password."
+        ),
+        Err(why) => println_escaped!(
+            "Warning: {why}. If k3s rejects this node, delete the Secret {secret} in kube-system."
+        ),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Fit, K3sFacts, K3sRecord, Tokens};
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
-use crate::board::model::volumes::{PASSWORD, claims, restic};
+use crate::board::model::volumes::{PASSWORD, claims, program as restic_program};
 use crate::terminal::Result;
 
 /// The way in which the card gets its store.
@@ -225,7 +225,7 @@ impl ServerState {
             has_node_password: Path::new(NODE_PASSWORD).exists(),
             can_fill_volumes: description.file(PASSWORD).is_some()
                 && description.k3s.iter().flat_map(missing_places).next().is_none()
-                && restic::is_installed(),
+                && restic_program::is_installed(),
             served_volumes: claims
                 .map(|all| all.into_iter().map(|claim| claim.persistent_volume).collect()),
             missing_inputs: description.missing_inputs(),

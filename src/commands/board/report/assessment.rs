@@ -5,7 +5,6 @@ use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::K3sReport;
 
 use crate::board::machine::{access, disks};
-use crate::board::model::backups::k3s_copy;
 use crate::board::model::board::Board;
 use crate::board::model::k3s::facts::{K3sFacts, StoreKind};
 use crate::board::model::k3s::handover::{Handover, UNFINISHED};
@@ -16,6 +15,7 @@ use crate::board::model::k3s::{coverage, elections};
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::{self, Volumes, timer};
+use crate::board::steps::backups::k3s_copy;
 use crate::terminal::{CommandError, Result};
 
 /// The result of an inspection.

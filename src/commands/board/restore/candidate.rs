@@ -20,10 +20,10 @@ use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
 use crate::board::machine::store::Store;
-use crate::board::model::backups::k3s_copy;
 use crate::board::model::board::Board;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, Unit};
+use crate::board::steps::backups::k3s_copy;
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Plan, Question, Result, failure, print_lines};
 

@@ -9,9 +9,10 @@ use super::journal::LastRestore;
 use super::present::Present;
 use super::source::{self, Reader};
 use crate::board::machine::store::{Store, Summary};
-use crate::board::model::backups::{back_up, k3s_copy};
 use crate::board::model::board::Board;
 use crate::board::operation::Operation;
+use crate::board::steps::backups::change::back_up;
+use crate::board::steps::backups::k3s_copy;
 use crate::terminal::{Result, failure, misuse};
 
 /// The backups of a source, if it is a destination.

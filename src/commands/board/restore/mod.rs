@@ -39,8 +39,6 @@ use std::fs;
 use bramble_core::backup::{BackupFile, Destination, Identities, Source, Staging, scratch_dir};
 use bramble_core::escape::shell_word;
 
-use super::machine::store::Store;
-use super::model::backups::k3s_copy;
 use super::model::board::Board;
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
@@ -48,11 +46,14 @@ use super::model::service::Service;
 use super::model::service::encryption::Encryption;
 use super::model::volumes::awaited::Awaited;
 use super::model::volumes::repository::Repository;
-use super::model::volumes::restic;
 use super::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase, VolumeRestore};
 use super::operation::{self, Invocation, Kind, Operation};
 use super::{follow, new_card, report};
+use crate::board::model::volumes::program as restic_program;
+use crate::board::steps::backups::k3s_copy;
+use crate::board::steps::service::ServiceSteps as _;
+use crate::board::steps::store::inspect_store;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use candidate::Candidate;
@@ -69,7 +70,7 @@ pub fn run(request: &RestoreArgs, identities: Identities, invocation: &Invocatio
         restore(request, identities, board, operation)?;
         // The interrupted run may have been filling them.
         let is_due = operation.is_resumed && !operation.has_undone() && !request.no_resume;
-        if is_due && Awaited::read().is_some() && restic::is_installed() {
+        if is_due && Awaited::read().is_some() && restic_program::is_installed() {
             return restore_volumes(VolumeQuery::default(), true, &board.reinspect(), operation);
         }
         Ok(())
@@ -228,7 +229,7 @@ fn start_restored(
         Incoming {
             arrival: Arrival::Restore { has_files: !request.no_files, is_resumed: true },
             description,
-            bootstrap: Store::inspect(&service.config)?
+            bootstrap: inspect_store(&service.config)?
                 .intact()
                 .and_then(|store| store.bootstrap.clone()),
             backups: earlier_backups(request, source.destination().zip(file.as_ref()), service),

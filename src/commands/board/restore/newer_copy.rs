@@ -20,10 +20,10 @@ use super::encryption;
 use super::present::Present;
 use super::source::{Checked, Reader};
 use crate::board::machine::store::Store;
-use crate::board::model::backups::k3s_copy::{self, K3sCopy};
 use crate::board::model::board::Board;
 use crate::board::model::description::Description;
 use crate::board::model::service::Service;
+use crate::board::steps::backups::k3s_copy::{self, K3sCopy};
 use crate::terminal::Result;
 use crate::terminal::progress::with_progress;
 

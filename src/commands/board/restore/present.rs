@@ -10,6 +10,7 @@ use bramble_core::server::offline::Salvage;
 use super::source::Reader;
 use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::store::{Store, Summary};
+use crate::board::steps::store::inspect_store;
 use crate::terminal::Result;
 
 /// The state of the service's store.
@@ -26,7 +27,7 @@ impl Present {
     /// Inspects the store. Also returns its ledger, with the skips that the server has yet to
     /// record.
     pub fn inspect(config: &Config, reader: &Reader) -> Result<(Present, Ledger)> {
-        let store = Store::inspect(config)?;
+        let store = inspect_store(config)?;
         let mut ledger = Ledger::load(&config.dirs().member);
         if let Store::Intact(Summary { skips, .. }) | Store::Corrupt { skips, .. } = &store {
             ledger.note_skips(skips);

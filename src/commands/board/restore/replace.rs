@@ -25,13 +25,14 @@ use super::revision::Traces;
 use super::source::{Checked, Reader};
 use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::store::{Aside, block_empty_start, open_stopped};
-use crate::board::model::backups::refresh_or_warn;
 use crate::board::model::description::ServiceRecord;
 use crate::board::model::k3s::{K3sRecord, carried_files};
 use crate::board::model::pki::roster::RosterEntry;
 use crate::board::model::service::{Service, Unit};
 use crate::board::new_card::Phase;
 use crate::board::report::print_step_after_replacement;
+use crate::board::steps::backups::carried::refresh_or_warn;
+use crate::board::steps::service::ServiceSteps as _;
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure, print_lines};
 

@@ -11,8 +11,9 @@ use crate::board::cluster::member::recover::check_quorum_is_lost;
 use crate::board::cluster::member::rejoin::{self, Fate};
 use crate::board::machine::store::{Store, Summary, Usage};
 use crate::board::model::pki::roster::{CLIENT_PORT, PEER_PORT, RosterEntry};
-use crate::board::model::remote::membership::{ClusterView, MemberChange, Others, admission_step};
+use crate::board::model::remote::membership::{ClusterView, MemberChange, admission_step};
 use crate::board::model::remote::probe::{Probe, Target};
+use crate::board::steps::quorum::Others;
 
 pub const COUNT: usize = 5;
 

@@ -9,7 +9,7 @@ use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::several::{Terms, grow};
 use crate::board::model::pki::roster::{RosterEntry, parse_address};
-use crate::board::model::remote::ssh::Ssh;
+use crate::board::steps::remote::ssh::Ssh;
 use crate::terminal::{CommandError, Consent, misuse};
 
 /// The default of `--out`.

@@ -46,7 +46,7 @@ const SKIPPED: [&str; 9] = [
 const APPEND_TO: [(&str, &str); 6] = [
     ("backup/timeline/read.rs", "restore"),
     ("cluster/agent/mod.rs", "cluster install"),
-    ("model/volumes/fill.rs", "restore"),
+    ("steps/volumes/fill.rs", "restore"),
     ("new_card/volumes/mod.rs", "restore"),
     ("restore/journal.rs", "restore"),
     ("undo/report.rs", "restore"),

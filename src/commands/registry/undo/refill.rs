@@ -19,11 +19,12 @@ use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::{self, Claim};
 use crate::board::model::volumes::copies::{Catalog, SavedCopy};
-use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
 use crate::board::model::volumes::repository::{Repository, restore_command};
-use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::Overtaken;
 use crate::board::model::volumes::{PASSWORD, RESTORE, Volume, VolumeSet, Volumes, selection};
+use crate::board::steps::volumes::catalog;
+use crate::board::steps::volumes::fill::{Filler, Refill, line_for_empty};
+use crate::board::steps::volumes::restic::Restic;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result, failure, is_confirmed};
 
@@ -183,7 +184,7 @@ impl Refills {
         let Some(mut restic) = restic else { return Ok(Vec::new()) };
         let read = |restic: &Restic| {
             with_elapsed("Reading the volumes' repository", || {
-                Catalog::read(restic, place, lacking)
+                catalog::read(restic, place, lacking)
             })
         };
         let count_saved = |catalog: &Catalog| {

@@ -16,7 +16,7 @@ use bramble_core::error::Fault;
 use serde::{Deserialize, Serialize};
 
 use crate::board::model::volumes::repository::content_id;
-use crate::board::model::volumes::restic::{self, ID_DIGITS, Restic};
+use crate::board::steps::volumes::restic::{self, ID_DIGITS, Restic};
 use crate::terminal::Result;
 
 /// The most parts of a repository, of which each night reads one. Their number is a power of two,

@@ -46,15 +46,18 @@ use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::copies::{
-    COMPLETE, Catalog, IN_USE, INCOMPLETE, Quality, Run, SavedCopy, trees_tag,
+    COMPLETE, Catalog, IN_USE, INCOMPLETE, Quality, Run, SavedCopy,
 };
+use crate::board::model::volumes::program as restic_program;
 use crate::board::model::volumes::repository::Repository;
-use crate::board::model::volumes::restic::{self, ID_DIGITS, Restic};
 use crate::board::model::volumes::saved::{self, Overtaken, Saved};
 use crate::board::model::volumes::{
     Volume, VolumeSet, Volumes, claims, disk_bytes, eviction_threshold, retention, selection,
 };
 use crate::board::report;
+use crate::board::steps::volumes::catalog;
+use crate::board::steps::volumes::catalog::trees_tag;
+use crate::board::steps::volumes::restic::{ID_DIGITS, Restic};
 use crate::terminal::{CommandError, Result, failure};
 use plan::{JobRecord, NightFacts, NightPlan, Save};
 use save::Outcome;
@@ -104,14 +107,14 @@ pub fn back_up_volumes() -> Result<()> {
         });
     let claimed = claims.ok().map(|claims| volumes.claimed(&claims));
     let is_idle = list(&volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))?.is_empty();
-    if is_idle && (k3s.role == Role::Absent || !restic::is_installed()) {
+    if is_idle && (k3s.role == Role::Absent || !restic_program::is_installed()) {
         println_escaped!("{} has no volumes to back up.", volumes.dir.display());
         return readable;
     }
     let restic = Restic::new(Repository::of(service)?)?;
     volumes.excluded.extend(restic.repository.own_dirs());
     let catalog = password::open(&restic, service, &|| {
-        Catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
+        catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
     })?;
     restic.repository.remember()?;
     if let Some(overtaken) = Overtaken::find(&catalog.copies, &volumes, &restic.repository) {
@@ -292,7 +295,7 @@ impl Job {
         carried: Option<String>,
     ) -> Result<Vec<SavedCopy>> {
         let Job { restic, volumes, .. } = self;
-        let copies = Catalog::read(restic, volumes, &facts.claimed)?.copies;
+        let copies = catalog::read(restic, volumes, &facts.claimed)?.copies;
         // A restore may have filled a volume during this run.
         let mut known = facts.known();
         known.extend(list(volumes, &facts.claimed)?);

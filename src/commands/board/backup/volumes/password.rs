@@ -10,17 +10,18 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::board::machine::folder;
 use crate::board::machine::paths::VOLUMES_STATE;
-use crate::board::model::backups::change::back_up;
-use crate::board::model::backups::{carried, installed_destination};
+use crate::board::model::backups::installed_destination;
 use crate::board::model::description::ServiceRecord;
 use crate::board::model::k3s::carried_files;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::CHOICES;
 use crate::board::model::volumes::copies::Catalog;
-use crate::board::model::volumes::restic::{self, Restic};
 use crate::board::model::volumes::saved::{Saved, carried_digest};
 use crate::board::model::volumes::settings::VARIABLE;
 use crate::board::model::volumes::{PASSWORD, SETTINGS, Volumes};
+use crate::board::steps::backups::carried;
+use crate::board::steps::backups::change::back_up;
+use crate::board::steps::volumes::restic::{self, Restic};
 use crate::terminal::{Result, failure};
 
 /// Returns the result of `read`, after it has created whatever is missing.

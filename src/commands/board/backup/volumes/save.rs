@@ -26,9 +26,9 @@ use super::plan::Save;
 use super::writers::{MAX_FREEZE, Writers};
 use crate::board::machine::mounts::Mounts;
 use crate::board::model::volumes::copies::{Quality, Run, SavedCopy};
-use crate::board::model::volumes::restic::{self, Finished};
 use crate::board::model::volumes::tree::{MARKERS, Tree};
 use crate::board::model::volumes::{BESIDE, STAGING};
+use crate::board::steps::volumes::restic::{self, Finished};
 use crate::terminal::{CommandError, Result, failure};
 
 /// restic's exit code if it has saved a snapshot without some files.

@@ -12,11 +12,12 @@ use crate::board::model::backups::plan::is_default_dir;
 use crate::board::model::board::Board;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::{self, Awaited};
+use crate::board::model::volumes::program as restic_program;
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::saved::Saved;
 use crate::board::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use crate::board::model::volumes::tree::{MARKERS, Tree};
-use crate::board::model::volumes::{PASSWORD, Volumes, claims, restic};
+use crate::board::model::volumes::{PASSWORD, Volumes, claims};
 use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Plan, Result, failure};
@@ -61,7 +62,7 @@ impl VolumeSetup {
             choice,
             repository,
             earlier,
-            version: restic::version(),
+            version: restic_program::version(),
             volumes,
             sizes,
         })

@@ -7,8 +7,8 @@ use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::cluster::agent::{ClusterRequest, InstallFlags};
 use crate::board::model::pki::roster::RosterEntry;
-use crate::board::model::remote::link::{AgentLink, Privilege};
-use crate::board::model::remote::ssh::folder_files;
+use crate::board::steps::remote::link::{AgentLink, Privilege};
+use crate::board::steps::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Result, failure, has_terminal, warn};
 
 /// The command with which the owner takes the step [`ClusterRequest::Disable`].

@@ -14,8 +14,8 @@ use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, MEMBER_CERT};
 use crate::board::model::pki::certificates::certified_key;
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::{RosterEntry, parse_address};
-use crate::board::model::remote::link::{AgentLink, LinkError, NOT_INSTALLED, Privilege};
-use crate::board::model::remote::ssh::Ssh;
+use crate::board::steps::remote::link::{AgentLink, LinkError, NOT_INSTALLED, Privilege};
+use crate::board::steps::remote::ssh::Ssh;
 
 /// Why a board's state is unknown.
 const NO_SYSTEMCTL: &str = "its member does not respond, and systemctl fails for this user, as it does without D-Bus: install dbus \

@@ -24,7 +24,7 @@ use crate::board::model::pki::certificates::{self, Authority, Issuance};
 use crate::board::model::pki::client_folder;
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::{RosterEntry, RosterFile};
-use crate::board::model::remote::ssh::Ssh;
+use crate::board::steps::remote::ssh::Ssh;
 use crate::terminal::{Consent, Result, failure};
 
 /// Marks the folder of a board in [`Directory::vacant`].

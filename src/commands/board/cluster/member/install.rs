@@ -35,19 +35,22 @@ use crate::board::machine::folder::{
     self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
 };
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
-use crate::board::machine::store::{Aside, Store, discard_staging};
+use crate::board::machine::store::{Aside, discard_staging};
 use crate::board::model::board::Board;
 use crate::board::model::journal::Arguments;
 use crate::board::model::k3s::handover::is_held;
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::record::{Record, read_list};
 use crate::board::model::pki::roster::{PEER_PORT, RosterEntry};
-use crate::board::model::remote::membership::{self, Others, Quorum};
+use crate::board::model::remote::membership;
 use crate::board::model::remote::{probe, version};
 use crate::board::model::service::Service;
 use crate::board::model::service::tuning::{LOW_WEAR_ENDS, PEER_LISTENER};
 use crate::board::new_card::{Card, EarlierBackups, Incoming, Phase};
 use crate::board::operation::{self, Agreement, Invocation, Kind, Operation, location_word};
+use crate::board::steps::quorum::{Others, Quorum};
+use crate::board::steps::service::ServiceSteps as _;
+use crate::board::steps::store::{inspect_store, lock_store};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::terminal::progress::omit_details;
 use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, warn};
@@ -131,7 +134,7 @@ pub fn install(
     warn(hosts_file::warning(&record.roster, &entry).as_slice());
     service.boards = Some((record.roster.clone(), entry.clone()));
     let settings = MemberSettings::new(&record.roster, &entry).adapt_to(&service.found)?;
-    let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
+    let decision = facts.decide(&record.roster, || inspect_store(&service.config))?;
     if let Others::Running(quorum) = &mut others
         && decision.0 != Action::Update
     {
@@ -342,7 +345,7 @@ impl Installer<'_> {
     /// Prepares the stopped service's store, and the cluster, for this member's start.
     fn prepare_store(&self, (action, question): &Decision, others: Others) -> Result<()> {
         let (store, _lock) =
-            Store::lock(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
+            lock_store(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
         let (final_action, final_question) =
             self.facts.decide(&self.record.roster, || Ok(store))?;
         if final_action != *action

@@ -28,7 +28,8 @@ use bramble_core::pb::etcdserverpb::Member;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
-use crate::board::model::remote::membership::{ClusterView, Others, admission_step};
+use crate::board::model::remote::membership::{ClusterView, admission_step};
+use crate::board::steps::quorum::Others;
 use crate::terminal::{Result, failure};
 
 const FIREWALL: &str = "If a board has a firewall, open its TCP ports 2379 and 2380 to the others";

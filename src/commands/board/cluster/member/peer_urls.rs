@@ -12,8 +12,9 @@ use bramble_core::config::Tls;
 use bramble_core::pb::etcdserverpb::Member;
 
 use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
-use crate::board::model::remote::membership::{self, MemberChange, Quorum};
+use crate::board::model::remote::membership::{self, MemberChange};
 use crate::board::model::remote::probe;
+use crate::board::steps::quorum::Quorum;
 use crate::terminal::Result;
 
 /// Gives each member that runs at its board's address the peer URL of that board.

@@ -17,6 +17,8 @@ use crate::board::model::remote::probe::{self, Probe, Target};
 use crate::board::model::remote::waiting::Waiting;
 use crate::board::model::service::{Service, Unit};
 use crate::board::operation::{self, Invocation, Kind, Operation};
+use crate::board::steps::service::ServiceSteps as _;
+use crate::board::steps::store::inspect_store;
 use crate::board::{SEE_LOG, follow};
 use crate::terminal::{Plan, Question, Result, failure, misuse};
 
@@ -115,7 +117,7 @@ fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe> {
             Ok(own)
         };
     }
-    let problem = match Store::inspect(&service.config)? {
+    let problem = match inspect_store(&service.config)? {
         Store::Intact(store) if store.members.iter().any(|member| member.id == store.member_id) => {
             let Summary { cluster_id, member_id, revision, last_index: index, members, .. } = store;
             return Ok(Probe {

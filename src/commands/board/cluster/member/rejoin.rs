@@ -31,12 +31,15 @@ use crate::board::machine::store::{Aside, Store, Summary};
 use crate::board::model::board::Board;
 use crate::board::model::journal::Arguments;
 use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
-use crate::board::model::remote::membership::{self, ClusterView, Quorum};
+use crate::board::model::remote::membership::{self, ClusterView};
 use crate::board::model::remote::probe::{self, Probe, Target};
 use crate::board::model::remote::version;
 use crate::board::model::remote::waiting::{self, Waiting};
 use crate::board::model::service::Service;
 use crate::board::operation::{self, Invocation, Kind, Operation};
+use crate::board::steps::quorum::Quorum;
+use crate::board::steps::service::ServiceSteps as _;
+use crate::board::steps::store::{inspect_store, lock_store};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, follow};
 use crate::terminal::{Plan, Question, Result, failure};
 
@@ -206,13 +209,13 @@ impl Rejoiner<'_> {
             return check_is_learner(member).map(|()| found);
         }
         let config = &self.service.config;
-        if !self.is_replaced(&Store::inspect(config)?, &found)? || self.operation.consent.dry_run {
+        if !self.is_replaced(&inspect_store(config)?, &found)? || self.operation.consent.dry_run {
             return Ok(found);
         }
         self.operation.agree(&follow::restart_plan(self.board))?;
         self.service.stop()?;
         // The member may have written since its inspection.
-        let (store, _lock) = Store::lock(&config.data_dir, config.wal_dir.as_deref())?;
+        let (store, _lock) = lock_store(&config.data_dir, config.wal_dir.as_deref())?;
         if !self.is_replaced(&store, &found)? {
             return Ok(found);
         }

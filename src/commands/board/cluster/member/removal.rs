@@ -4,8 +4,9 @@
 use bramble_core::config::Tls;
 
 use crate::board::model::pki::roster::Roster;
-use crate::board::model::remote::membership::{self, Quorum};
+use crate::board::model::remote::membership;
 use crate::board::model::remote::probe;
+use crate::board::steps::quorum::Quorum;
 use crate::terminal::{Result, failure};
 
 /// Removes the members with these names, running or not, through this board's member. A name

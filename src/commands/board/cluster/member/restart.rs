@@ -22,7 +22,8 @@ use super::settings::{KEY_CREDENTIAL, MemberSettings};
 use crate::board::machine::folder::{self, INSTALLED, MEMBER_KEY};
 use crate::board::model::pki::roster::{PEER_PORT, Roster};
 use crate::board::model::remote::probe::{self, Probe};
-use crate::board::model::service::{Restart, Service, Unit};
+use crate::board::model::service::{Service, Unit};
+use crate::board::steps::restart::{Restart, restart_service};
 use crate::terminal::Result;
 
 const OWN_URL: &str = "ETCD_INITIAL_ADVERTISE_PEER_URLS";
@@ -86,7 +87,8 @@ impl StartedWith {
         // on as it is.
         let condition = if differs(OWN_URL) { Restart::Regardless } else { Restart::IfSpare };
         println_lossy!("Restarting the member for {what}.");
-        service.restart(condition).map_err(|error| error.within("the folder is installed, but"))
+        restart_service(service, condition)
+            .map_err(|error| error.within("the folder is installed, but"))
     }
 
     /// Whether the member has no quorum, and dials some peer at no URL that the roster gives for

@@ -16,10 +16,10 @@ use crate::board::model::board::Board;
 use crate::board::model::journal::Direction;
 use crate::board::model::k3s::{Handover, Stage};
 use crate::board::model::pki::roster::RosterFile;
-use crate::board::model::remote::link::{self, respond};
 use crate::board::model::remote::membership::has_address;
-use crate::board::model::remote::ssh::folder_files;
 use crate::board::operation::{self, Invocation, Kind, Operation};
+use crate::board::steps::remote::link::{self, respond};
+use crate::board::steps::remote::ssh::folder_files;
 use crate::terminal::{Consent, Plan, Result, failure, misuse};
 
 /// Runs the step `name`, or with `serve` those that a coordinator sends.

@@ -20,8 +20,8 @@ use crate::board::model::journal::Direction;
 use crate::board::model::k3s::{Handover, Stage};
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::model::pki::roster::{Roster, RosterEntry, RosterFile};
-use crate::board::model::remote::link::AgentLink;
-use crate::board::model::remote::ssh::folder_files;
+use crate::board::steps::remote::link::AgentLink;
+use crate::board::steps::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 
 /// One run of a command.

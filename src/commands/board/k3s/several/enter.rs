@@ -32,6 +32,7 @@ use crate::board::model::pki::roster::{RosterEntry, RosterFile};
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, k3s};
 use crate::board::operation::Operation;
+use crate::board::steps::service::{ServiceSteps as _, without_busy_listener};
 use crate::terminal::{Result, failure};
 
 /// A directory beside k3s's datastore for temporary copies of the data. Dropping it removes them.
@@ -110,7 +111,7 @@ pub fn hold(board: &Board, record: &mut Handover) -> Result<()> {
     if let Some(place) = &proposal.place {
         relocate_without_store(place, service)?;
     }
-    proposal.tuning.without_busy_listener().write()?;
+    without_busy_listener(proposal.tuning).write()?;
     record.log_end = Some(LogEnd::of_etcd(&etcd));
     record.etcd_member = Some(store::first_unused(&member, "old"));
     record.enter(Stage::Held)

@@ -7,8 +7,8 @@ use super::invitation::{Accepted, Instructions, Invitation, Terms};
 use super::protocol::AgentRequest;
 use crate::board::cluster::coordinator::Surveyed;
 use crate::board::cluster::coordinator::plan::Command;
-use crate::board::model::remote::link::AgentLink;
-use crate::board::model::remote::ssh::Ssh;
+use crate::board::steps::remote::link::AgentLink;
+use crate::board::steps::remote::ssh::Ssh;
 use crate::terminal::{CommandError, Result, print_lines};
 
 /// Invites the boards that `command` has set up, and prints their installers' lines. Fails if

@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 use crate::board::machine::folder;
 use crate::board::model::backups::installed_destination;
 use crate::board::model::board::Board;
-use crate::board::model::description::{Description, Earlier, KUBEADM_PKI, ServiceRecord, capture};
+use crate::board::model::description::{Description, Earlier, KUBEADM_PKI, ServiceRecord};
 use crate::board::model::k3s::facts::ask_for_bootstrap;
 use crate::board::model::k3s::{K3sRecord, carried_files, installer, node};
 use crate::board::model::prerequisites;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::new_card::{Arrival, Card, EarlierBackups, Incoming, Joiner};
 use crate::board::operation::{self, Invocation, Kind, Operation};
+use crate::board::steps::backups::capture::capture;
 use crate::terminal::progress::omit_details;
 use crate::terminal::{CommandError, Plan, Result, failure};
 

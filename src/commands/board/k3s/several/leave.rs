@@ -20,7 +20,6 @@ use crate::board::k3s::single::rollback::rename;
 use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::machine::store::{Aside, discard_staging, move_files_aside, open_stopped};
-use crate::board::model::backups::k3s_copy;
 use crate::board::model::board::Board;
 use crate::board::model::k3s::{
     Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover,
@@ -28,6 +27,8 @@ use crate::board::model::k3s::{
 use crate::board::model::remote::membership::resolve;
 use crate::board::model::service::tuning::Tuning;
 use crate::board::model::service::{Service, k3s};
+use crate::board::steps::backups::k3s_copy;
+use crate::board::steps::service::ServiceSteps as _;
 use crate::terminal::{CommandError, Result, failure};
 
 /// Holds k3s down.

@@ -17,9 +17,9 @@ use super::proposal::Proposal;
 use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
 use crate::board::disk::relocate_without_store;
 use crate::board::machine::folder;
-use crate::board::machine::store::{self, Aside, Store, Summary};
+use crate::board::machine::store::{self, Aside, Summary};
+use crate::board::model::backups::installed_destination;
 use crate::board::model::backups::plan::is_default_dir;
-use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::model::board::Board;
 use crate::board::model::journal::Original;
 use crate::board::model::journal::{Direction, SwitchRecord};
@@ -35,6 +35,10 @@ use crate::board::model::service::k3s;
 use crate::board::new_card::{Card, Phase};
 use crate::board::operation::{Agreement, Operation};
 use crate::board::report;
+use crate::board::steps::backups::back_up_now;
+use crate::board::steps::backups::discard::move_backups_aside;
+use crate::board::steps::service::{ServiceSteps as _, without_busy_listener};
+use crate::board::steps::store::inspect_store;
 use crate::terminal::progress::with_steps;
 use crate::terminal::{Plan, Result, choose, failure, print_lines};
 
@@ -187,7 +191,7 @@ fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut SwitchRecord) -> 
     if let Some(place) = &proposal.place {
         relocate_without_store(place, &node.service)?;
     }
-    proposal.tuning.clone().without_busy_listener().write()?;
+    without_busy_listener(proposal.tuning.clone()).write()?;
     node.service.reread()?;
     proposal.step.source().map_or(Ok(()), |own| fill_store(node, own, proposal.history, journal))
 }
@@ -197,7 +201,7 @@ fn clear_store(node: &Node, step: &Switch, journal: &SwitchRecord) -> Result<()>
     let config = &node.service.config;
     node.service.link_data_dir()?;
     // Clients could write until the stop.
-    let kind = StoreKind::of(&node.service, &Store::inspect(config)?, Some(journal));
+    let kind = StoreKind::of(&node.service, &inspect_store(config)?, Some(journal));
     if matches!(step, Switch::Fresh(_)) {
         move_backups_aside(&node.service);
     } else {

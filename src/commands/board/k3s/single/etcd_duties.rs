@@ -7,14 +7,15 @@ use bramble_core::backup::Destination;
 
 use crate::board::machine::access::check_can_enter;
 use crate::board::machine::program;
-use crate::board::model::backups::{installed_destination, new_key};
+use crate::board::model::backups::installed_destination;
 use crate::board::model::board::Board;
 use crate::board::model::k3s::snapshots::RETENTION;
 use crate::board::model::k3s::{Settings, Snapshots};
-use crate::board::model::service::Restart;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming};
 use crate::board::operation::Operation;
+use crate::board::steps::backups::new_key;
+use crate::board::steps::restart::{Restart, restart_service};
 use crate::terminal::{Plan, Result};
 
 /// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.
@@ -115,7 +116,7 @@ pub fn take_over_snapshots(
     {
         service.tuning.variables.insert(RETENTION.into(), count);
         service.tuning.write()?;
-        service.restart(Restart::IfSpare)?;
+        restart_service(&service, Restart::IfSpare)?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use bramble_core::server::offline::check_stopped;
 
 use super::plan::refused;
 use crate::board::machine::folder;
-use crate::board::machine::store::{Store, Summary};
+use crate::board::machine::store::Summary;
 use crate::board::model::board::Board;
 use crate::board::model::journal::SwitchRecord;
 use crate::board::model::k3s::drop_in::Texts;
@@ -19,6 +19,7 @@ use crate::board::model::k3s::{Datastore, Installation, K3sFacts, StoreKind};
 use crate::board::model::pki::certificates;
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
+use crate::board::steps::store::inspect_store;
 use crate::terminal::{Result, failure};
 
 /// The address at which the embedded etcd serves its own k3s.
@@ -41,7 +42,7 @@ impl Node {
         let service = board.service()?.clone();
         service.check_uses_variables()?;
         service.check_disk_is_mounted()?;
-        let store = Store::inspect(&service.config)?;
+        let store = inspect_store(&service.config)?;
         let k3s = board.k3s()?.clone();
         let journal = SwitchRecord::read()?;
         let facts = K3sFacts::gather(

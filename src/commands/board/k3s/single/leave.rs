@@ -11,9 +11,10 @@ use super::plan::{self, Leave};
 use super::{release, sqlite};
 use crate::board::model::journal::{Direction, SwitchRecord};
 use crate::board::model::k3s::StoreKind;
-use crate::board::model::service::{Restart, Unit, k3s};
+use crate::board::model::service::{Unit, k3s};
 use crate::board::operation::Operation;
 use crate::board::report;
+use crate::board::steps::restart::{Restart, restart_service};
 use crate::terminal::{Plan, Result, failure};
 
 /// Runs the command.
@@ -50,7 +51,7 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
     if node.facts.store.kind == StoreKind::Empty && node.service.tuning.is_from_switch() {
         node.service.tuning.without_switch().write()?;
         if node.facts.is_serving {
-            node.service.restart(Restart::Regardless)?;
+            restart_service(&node.service, Restart::Regardless)?;
         }
     }
     drop_in.write(&if node.service.boards.is_some() {

@@ -5,12 +5,14 @@ use bramble_core::backup::{Backup, MemberState, scratch_dir};
 
 use super::facts::Node;
 use super::sqlite;
-use crate::board::machine::store::{Aside, Store, discard_staging};
-use crate::board::model::backups::k3s_copy;
+use crate::board::machine::store::{Aside, discard_staging};
 use crate::board::model::journal::SwitchRecord;
 use crate::board::model::k3s::datastore::{self, SQLITE_ENDPOINT};
 use crate::board::model::k3s::{Datastore, Fit, StoreKind, drop_in};
 use crate::board::model::service::k3s;
+use crate::board::steps::backups::k3s_copy;
+use crate::board::steps::service::ServiceSteps as _;
+use crate::board::steps::store::inspect_store;
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure};
 
@@ -115,7 +117,7 @@ pub fn finish(node: &Node, journal: SwitchRecord) -> Result<()> {
     }
     drop_in::write_unit("")?;
     start_k3s(node)?;
-    let kind = StoreKind::of(service, &Store::inspect(config)?, Some(&journal));
+    let kind = StoreKind::of(service, &inspect_store(config)?, Some(&journal));
     if kind == StoreKind::Copy {
         service.move_store_aside(Aside::Old)?;
     }

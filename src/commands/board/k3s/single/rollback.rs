@@ -17,12 +17,13 @@ use bramble_core::pending_file::{parent, sync_dir};
 use super::facts::Node;
 use super::release;
 use crate::board::machine::folder;
-use crate::board::machine::store::{self, Store, open_stopped};
+use crate::board::machine::store::{self, open_stopped};
 use crate::board::model::journal::Original;
 use crate::board::model::journal::SwitchRecord;
 use crate::board::model::k3s::StoreKind;
 use crate::board::model::service::k3s;
 use crate::board::model::service::tuning::Tuning;
+use crate::board::steps::store::inspect_store;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result};
 
@@ -48,7 +49,7 @@ pub fn restore_settings(node: &Node, journal: SwitchRecord, previous: &Tuning) -
 pub fn roll_back(node: &Node, journal: SwitchRecord, timeout: Duration) -> Result<String> {
     // Since an interrupted run, the store may have been restored, or may have gained members.
     let is_copy =
-        StoreKind::of(&node.service, &Store::inspect(&node.service.config)?, Some(&journal))
+        StoreKind::of(&node.service, &inspect_store(&node.service.config)?, Some(&journal))
             == StoreKind::Copy;
     let source =
         if is_copy && node.facts.obstacle.is_none() { journal.source.clone() } else { None };

@@ -33,12 +33,20 @@ pub enum Aside {
     Unused,
 }
 
+/// A part of a store that has its own directory.
+#[derive(Clone, Copy)]
+pub enum Part {
+    Member,
+    Wal,
+}
+
 /// Moves the store, or what an interrupted call has left of it. Returns the data directory that now
-/// holds `member`.
+/// holds `member`. `report` gets the new place of each part as soon as that has moved.
 pub fn move_aside(
     data_dir: &Path,
     wal_dir: Option<&Path>,
     kind: Aside,
+    report: &dyn Fn(Part, &Path),
 ) -> Result<Option<PathBuf>, Fault> {
     let label = match kind {
         Aside::Old => "old",
@@ -50,10 +58,7 @@ pub fn move_aside(
         None
     };
     if let Some(target) = &moved {
-        match kind {
-            Aside::Old => println_escaped!("Moved the old store to {}.", target.display()),
-            Aside::Unused => println_detail!("Moved the unused store to {}.", target.display()),
-        }
+        report(Part::Member, target);
         // The old store needs its token, if there is one. A link takes no space, and the original
         // is only ever replaced.
         _ = fs::hard_link(
@@ -64,7 +69,7 @@ pub fn move_aside(
     if let Some(target) =
         wal_dir.filter(|dir| dir.exists()).map(|dir| move_wal(dir, label)).transpose()?.flatten()
     {
-        println_escaped!("Moved its WAL to {}.", target.display());
+        report(Part::Wal, &target);
     }
     // This marker described the old store, and would keep an empty member from starting.
     DataDir::at(data_dir).clear(Marker::Restored)?;
@@ -202,7 +207,8 @@ mod tests {
             fs::create_dir_all(parent(&path(name))).unwrap();
             fs::write(path(name), name).unwrap();
         };
-        let move_store = || move_aside(&path("data"), Some(&path("wal")), Aside::Old).unwrap();
+        let move_store =
+            || move_aside(&path("data"), Some(&path("wal")), Aside::Old, &|_, _| {}).unwrap();
         for number in 1..=2 {
             ["data/member/db", "data/restored", "wal/a.wal"].into_iter().for_each(write);
             assert_eq!(move_store(), Some(path(&format!("data.old-{number}"))));

@@ -14,11 +14,10 @@ use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::server::offline::{Condition, Salvage, StoppedMember, Verified, check_stopped};
 use bramble_core::server::{Bootstrap, Skip};
 
-use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Result, failure};
 
 pub use aside::{
-    Aside, allow_empty_start, block_empty_start, discard_staging, first_unused, move_aside,
+    Aside, Part, allow_empty_start, block_empty_start, discard_staging, first_unused, move_aside,
     move_files_aside,
 };
 pub use copy::copy_tree;
@@ -156,7 +155,7 @@ impl Store {
         if member.is_unfinished() {
             return Ok(Store::Unfinished);
         }
-        Ok(match with_elapsed("Reading the store", || member.inspect())? {
+        Ok(match member.inspect()? {
             Condition::Intact(verified) => Store::Intact(Summary::of(&verified)),
             Condition::Corrupt { defect, salvage: Salvage { stats, losses, view, .. } } => {
                 Store::Corrupt {

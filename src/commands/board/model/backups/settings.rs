@@ -18,7 +18,7 @@ use crate::board::machine::paths::{
 };
 use crate::board::machine::{environment, folder};
 use crate::board::model::service::encryption::{KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
-use crate::board::model::service::{Restart, Service, reload_units};
+use crate::board::model::service::{Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
 
 /// The paths of one copy of the settings.
@@ -123,7 +123,6 @@ impl BackupSettings {
     /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has
     /// considered the quorum.
     pub fn apply(&self, service: &Service, prove: &dyn Fn() -> Result<()>) -> Result<()> {
-        println_detail!("Restarting bramble.service with the new settings.");
         let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
         if let Err(error) = outcome {
             return Err(error.outcome(match revert(service) {
@@ -191,7 +190,7 @@ pub fn revert(service: &Service) -> Result<()> {
 
 fn restart(service: &Service) -> Result<()> {
     reload_units()?;
-    service.restart(Restart::Regardless)
+    service.restart_regardless()
 }
 
 /// Reads a CA file, and names the service's copy. The name depends on the contents, so the old

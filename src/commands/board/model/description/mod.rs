@@ -1,7 +1,6 @@
 //! The description of a server: everything beside the store that a new card needs.
 //!
 //! ```text
-//! capture.rs    describes this board
 //! service.rs    the record of Bramble's own settings
 //! variables.rs  which of those a new card gets
 //! identify.rs   finds out whose description this board has been given, and finds its own
@@ -56,7 +55,6 @@
 //! - Files with a path other than the known ones go below `/var/lib/bramble-restore/files`.
 
 mod adapt;
-mod capture;
 mod identify;
 pub mod rewrite;
 pub mod service;
@@ -65,6 +63,8 @@ mod tests;
 pub mod variables;
 
 pub use adapt::Description;
-pub use capture::{KUBEADM_PKI, capture};
 pub use identify::{Earlier, for_this_board};
 pub use service::{BackupTarget, ServiceRecord};
+
+/// kubeadm's CAs, certificates and service account key.
+pub const KUBEADM_PKI: &str = "/etc/kubernetes/pki";

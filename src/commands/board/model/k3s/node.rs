@@ -43,24 +43,17 @@ pub fn role(
     Some(if is_agent { NodeRole::Agent } else { NodeRole::Server })
 }
 
-/// Lets a new card register as the node `name`. It deletes the Secret with the hash of the old
-/// card's password, as k3s does when the Node is deleted. A failure is only a warning.
-pub fn forget_password(service: &Service, name: &str) {
-    let secret = format!("{name}.node-password.k3s");
+/// The name of the Secret in kube-system with the hash of the password of the node `name`.
+pub fn password_secret(name: &str) -> String {
+    format!("{name}.node-password.k3s")
+}
+
+/// Deletes that `secret`, as k3s does when the Node is deleted. Returns whether it has existed.
+pub fn delete_password(service: &Service, secret: &str) -> Result<bool, String> {
     let request = DeleteRangeRequest {
         key: format!("/registry/secrets/kube-system/{secret}").into(),
         ..DeleteRangeRequest::default()
     };
-    let client = probe::connect(&service.local_target().url, &service.tls);
-    match client
-        .and_then(|mut client| client.call_blocking(&request, REQUEST_TIMEOUT).map_err(describe))
-    {
-        Ok(response) if response.deleted == 0 => {}
-        Ok(_) => println_escaped!(
-            "Deleted the Secret {secret}, so that k3s accepts the new card's password."
-        ),
-        Err(why) => println_escaped!(
-            "Warning: {why}. If k3s rejects this node, delete the Secret {secret} in kube-system."
-        ),
-    }
+    let mut client = probe::connect(&service.local_target().url, &service.tls)?;
+    Ok(client.call_blocking(&request, REQUEST_TIMEOUT).map_err(describe)?.deleted > 0)
 }

@@ -23,7 +23,7 @@ fn is_too_old(version: &str) -> bool {
 }
 
 /// The release in `line`, if that is the first line of `bramble --version`.
-pub(super) fn in_version_line(line: &str) -> Option<&str> {
+pub fn in_version_line(line: &str) -> Option<&str> {
     line.strip_prefix("bramble ").filter(|rest| numbers(rest).len() >= 3)
 }
 

@@ -3,11 +3,10 @@
 pub mod encryption;
 pub mod k3s;
 pub mod remount;
-mod restart;
 pub mod tuning;
 mod unit;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
@@ -26,13 +25,11 @@ use crate::board::machine::folder::{
 use crate::board::machine::paths::{
     CLUSTER_DROP_IN, DEFAULT_BACKUP_DIR, DEFAULT_DATA_DIR, DISK_VARIABLES,
 };
-use crate::board::machine::store::{self, Aside};
-use crate::board::{CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
+use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::terminal::{Result, failure};
 use tuning::{CLIENT_LISTENER, Tuning};
 use unit::systemctl;
 
-pub use restart::Restart;
 pub use unit::{Unit, UnitState, enable_timer, reload_units, start_job, turn_off};
 
 /// `bramble.service`. Only a command that holds the board's lock may change it.
@@ -194,48 +191,12 @@ impl Service {
         systemctl("stop bramble").map(drop)
     }
 
-    /// Starts the service, and returns when it is ready. Fails if the server exits.
-    pub fn start(&self) -> Result<()> {
-        self.start_and_ask(&|| Ok(()))
-    }
-
-    /// Like [`Service::start`], and returns the store's revision.
-    pub fn start_for_revision(&self) -> Result<i64> {
-        Ok(self.start_and_ask(&|| self.local_status())?.header.unwrap_or_default().revision)
-    }
-
-    /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server
-    /// exits.
-    pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T> {
-        let was_running = self.is_running();
-        self.start_in_background()?;
-        if !was_running {
-            println_detail!("Starting bramble.service. For its progress, {SEE_LOG}.");
-        }
-        let start = Instant::now();
-        loop {
-            sleep(RETRY_DELAY);
-            let unit = Unit::query()?;
-            let why = if unit.is_running() {
-                match ask() {
-                    Ok(answer) => return Ok(answer),
-                    Err(why) => why,
-                }
-            } else if unit.state == UnitState::Restarting {
-                "it has exited".into()
-            } else {
-                "it has not started".into()
-            };
-            // A start can wait for the network or a mount, during which the service counts as
-            // stopped.
-            if unit.state == UnitState::Restarting
-                || start.elapsed()
-                    > if unit.is_starting() { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT }
-            {
-                return Err(failure(format!("bramble.service does not serve: {why}"))
-                    .remedy(format!("For the cause, {SEE_LOG}")));
-            }
-        }
+    /// Restarts the service in one job of systemd, which completes even if this process is killed.
+    /// The caller has considered the quorum.
+    pub fn restart_regardless(&self) -> Result<()> {
+        systemctl("restart bramble")
+            .map(drop)
+            .map_err(|_| failure("bramble.service does not start").hint(SEE_LOG))
     }
 
     /// Starts the service without waiting for it.
@@ -266,15 +227,6 @@ impl Service {
         probe::status(&self.local_target(), &self.tls)
     }
 
-    /// Moves the stopped service's store aside. Returns the data directory that now holds it, if
-    /// there was one. The next start may then be empty, unless a staging directory exists.
-    pub fn move_store_aside(&self, kind: Aside) -> Result<Option<PathBuf>> {
-        self.link_data_dir()?;
-        // A full disk must not end a restore. Without the marker, the service waits and says why.
-        _ = store::allow_empty_start(&self.config.data_dir);
-        Ok(store::move_aside(&self.config.data_dir, self.config.wal_dir.as_deref(), kind)?)
-    }
-
     /// The configuration with which to restore a backup: a new cluster of this member alone. The
     /// random token gives it ids that no member of an earlier cluster accepts.
     pub fn restore_config(&self) -> Config {
@@ -296,23 +248,6 @@ impl Service {
             "To give this board that cluster's data, run `sudo bramble cluster rejoin`. To take the whole cluster back in \
              time, first run `sudo systemctl stop bramble` on the other boards",
         ))
-    }
-
-    /// Tells the operator how the other boards, if there are any, join this one's new cluster.
-    pub fn print_rejoin_step(&self) {
-        let names: Vec<String> = self.other_boards().into_iter().map(|board| board.name).collect();
-        if !names.is_empty() {
-            println_lossy!(
-                "Next, on {}: sudo bramble cluster rejoin {}",
-                names.join(" and "),
-                self.config.name
-            );
-        }
-        if names.len() > 1 {
-            println_escaped!(
-                "Switch on and rejoin one board at a time. Together they could serve their old data again."
-            );
-        }
     }
 
     /// Fails if the service would force a new cluster at every start.

@@ -91,19 +91,19 @@ impl Service {
 }
 
 /// The work of the option's unit. Success means that the file system has the option, or has no use
-/// for it.
-pub fn apply(option: MountOption) -> Result<()> {
+/// for it. Returns the line for the unit's log, unless the option was already there.
+pub fn apply(option: MountOption) -> Result<Option<String>> {
     if MountOption::for_this_kernel() != option {
-        println_escaped!("{option} is not the option that helps on this kernel: nothing to do");
-        return Ok(());
+        return Ok(Some(format!(
+            "{option} is not the option that helps on this kernel: nothing to do"
+        )));
     }
     let dir = wal_dir(option)?;
     let Some(ext4) = Ext4Options::of(&dir) else {
-        println_escaped!("{} is not on ext4: nothing to do", dir.display());
-        return Ok(());
+        return Ok(Some(format!("{} is not on ext4: nothing to do", dir.display())));
     };
     if !ext4.lacks(option) {
-        return Ok(());
+        return Ok(None);
     }
     let mounts = Mounts::current()?;
     let point = mounts.holding(&dir).map_or(Path::new("/"), |mount| &mount.point);
@@ -112,8 +112,7 @@ pub fn apply(option: MountOption) -> Result<()> {
         return Err(failure(format!("{} still lacks {option} after a remount", point.display()))
             .hint("see `sudo dmesg`"));
     }
-    println_escaped!("Remounted {} with {option}", point.display());
-    Ok(())
+    Ok(Some(format!("Remounted {} with {option}", point.display())))
 }
 
 /// The resolved directory of the WAL, or the data directory before the first start.

@@ -6,11 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::net::TcpListener;
 use std::path::Path;
 
 use bramble_core::config::server_config::server_config;
-use bramble_core::config::{DEFAULT_CLIENT_URL, LOOPBACK_TLS_DIR, Url};
+use bramble_core::config::{DEFAULT_CLIENT_URL, LOOPBACK_TLS_DIR};
 use serde::{Deserialize, Serialize};
 
 use super::{Service, reload_units};
@@ -171,24 +170,6 @@ impl Tuning {
     /// Whether the keys that these settings need are intact.
     pub fn has_its_keys(&self) -> bool {
         !self.tls || certificates::check(Path::new(LOOPBACK_TLS_DIR)).is_ok()
-    }
-
-    /// Leaves out a metrics listener on which the server could not start. The service and k3s's
-    /// embedded etcd must be stopped.
-    pub fn without_busy_listener(mut self) -> Tuning {
-        let urls =
-            self.variables.get(METRICS.0).and_then(|urls| Url::list(urls).ok()).unwrap_or_default();
-        if let Some((url, error)) =
-            urls.iter().find_map(|url| Some((url, TcpListener::bind(&url.host).err()?)))
-        {
-            println_escaped!(
-                "Warning: cannot serve the metrics at {}: {error}. Set {} to another URL.",
-                url.text,
-                METRICS.0
-            );
-            self.variables.remove(METRICS.0);
-        }
-        self
     }
 
     /// Makes these the settings of the service's next start. Intact keys are kept, and unused ones

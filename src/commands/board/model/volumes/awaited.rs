@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::repository::Repository;
-use super::{RESTORE, VolumeSet, Volumes, restic, shares_file_system};
+use super::{RESTORE, VolumeSet, Volumes, shares_file_system};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{REMAINING, VOLUMES_JOB};
+use crate::board::model::volumes::program as restic_program;
 use crate::terminal::Result;
 
 /// On a new card, every volume that has a copy is awaited, apart from those that are named here.
@@ -45,10 +46,10 @@ pub struct Awaited {
 
 /// The command that brings the files back, after any that it needs first.
 pub fn command() -> String {
-    if restic::is_installed() {
+    if restic_program::is_installed() {
         RESTORE.to_owned()
     } else {
-        format!("{} && {RESTORE}", restic::INSTALL)
+        format!("{} && {RESTORE}", restic_program::INSTALL)
     }
 }
 

@@ -41,16 +41,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bramble_core::backup::format_time;
 use bramble_core::go::format_bytes;
 use bramble_core::host::system_time;
-use bramble_core::pending_file::parent;
 use bramble_core::time_text::span;
+use jiff::Timestamp;
 use jiff::civil::Date;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
-use super::repository::with_password_remedy;
-use super::restic::{self, Restic};
-use super::{Volume, VolumeSet, Volumes, parents};
-use crate::terminal::Result;
+use super::{Volume, Volumes};
 
 pub const COMPLETE: &str = "bramble-volumes";
 pub const INCOMPLETE: &str = "bramble-incomplete";
@@ -67,7 +64,7 @@ const SPARSE: &str = "bramble-sparse=";
 const LEFT_OUT: &str = "bramble-left-out=";
 const DELETED: &str = "bramble-deleted=";
 const AWAITS: &str = "bramble-awaits=";
-const TREES: &str = "bramble-trees=";
+pub(crate) const TREES: &str = "bramble-trees=";
 /// The digits of a tree's id that such a tag has.
 const TREE_DIGITS: usize = 8;
 const HOST_PREFIX: &str = "bramble@";
@@ -78,7 +75,7 @@ const GUIDES_UNITS: [&str; 2] =
 /// An entry of `restic snapshots --json`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-struct Snapshot {
+pub(crate) struct Snapshot {
     id: String,
     /// RFC 3339, in the board's time zone.
     time: String,
@@ -155,32 +152,8 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    /// `claimed` tells where format 1 has nested volumes.
-    pub fn read(restic: &Restic, volumes: &Volumes, claimed: &VolumeSet) -> Result<Catalog> {
-        let mut command = restic.command(&["snapshots", "--json", "--no-lock"]);
-        let listing = restic::execute(&mut command, &|_| false)?;
-        let has_warned = !listing.messages.is_empty();
-        let snapshots: Option<Vec<Snapshot>> = if listing.code == Some(1) && restic.is_reachable() {
-            Some(load_intact(restic, &restic.ids("snapshots")?))
-        } else {
-            restic::parse(&listing.into_output("snapshots").map_err(with_password_remedy)?)?
-        };
-        let parents = parents(claimed);
-        let list = |whole: &SavedCopy| {
-            let dirs = Vec::from_iter(parents.iter().map(|parent| whole.path.join(parent)));
-            let entries = restic.list(&whole.id, &dirs).ok()?.into_iter();
-            let below = entries.filter(|entry| entry.kind == "dir" && !dirs.contains(&entry.path));
-            Some(below.map(|entry| entry.path).collect())
-        };
-        let snapshots = snapshots.unwrap_or_default();
-        let mut catalog = Catalog::of(&snapshots, volumes, &list);
-        // Before 0.20, restic skips a snapshot that it cannot load, and succeeds.
-        catalog.has_unreadable |= has_warned && restic.ids("snapshots")?.len() > snapshots.len();
-        Ok(catalog)
-    }
-
     /// `list` returns the volumes' directories in a snapshot of format 1.
-    fn of(
+    pub fn of(
         snapshots: &[Snapshot],
         volumes: &Volumes,
         list: &dyn Fn(&SavedCopy) -> Option<Vec<PathBuf>>,
@@ -228,58 +201,6 @@ impl Catalog {
     }
 }
 
-fn load(restic: &Restic, ids: &[&str]) -> Result<Vec<Snapshot>> {
-    restic::parse(&restic.run(&[&["snapshots", "--json", "--no-lock"], ids].concat())?)
-}
-
-/// Those of the snapshots `ids` that restic can load. Since 0.20, one corrupt file fails a whole list.
-fn load_intact(restic: &Restic, ids: &[String]) -> Vec<Snapshot> {
-    let (first, second) = ids.split_at(ids.len() / 2);
-    let load_half = |half: &[String]| {
-        load(restic, &Vec::from_iter(half.iter().map(String::as_str)))
-            .unwrap_or_else(|_| if half.len() > 1 { load_intact(restic, half) } else { Vec::new() })
-    };
-    [first, second].into_iter().filter(|half| !half.is_empty()).flat_map(load_half).collect()
-}
-
-/// The tag that vouches for the present contents of the snapshots `ids`.
-pub(crate) fn trees_tag(restic: &Restic, ids: &[&str]) -> Result<String> {
-    let snapshots = load(restic, ids)?;
-    Ok(format!("{TREES}{}", Vec::from_iter(snapshots.iter().map(Snapshot::short_tree)).join(".")))
-}
-
-/// The copies of the directory `name` within the `board`'s volumes without a claim. An agent knows
-/// no claims, so it saves all volumes of a provisioner's `pathPattern` as their top directory.
-pub(crate) fn within(
-    copies: &[SavedCopy],
-    name: &str,
-    board: &str,
-    restic: &Restic,
-) -> Result<Vec<SavedCopy>> {
-    let mut parts = Vec::new();
-    for whole in copies.iter().filter(|copy| copy.board == board && copy.volume.claim.is_none()) {
-        let Ok(part) = Path::new(name).strip_prefix(&whole.volume.name) else { continue };
-        let path = whole.path.join(part);
-        let entries = restic.list(&whole.id, &[parent(&path).to_owned()])?;
-        if entries.iter().any(|entry| entry.kind == "dir" && entry.path == path) {
-            let below = |paths: &[String]| {
-                let relative =
-                    paths.iter().filter_map(|path| Path::new(path).strip_prefix(part).ok());
-                relative.map(|path| path.display().to_string()).collect()
-            };
-            parts.push(SavedCopy {
-                volume: Volume::unclaimed(name),
-                bytes: None,
-                sparse_files: below(&whole.sparse_files),
-                left_out: below(&whole.left_out),
-                path,
-                ..whole.clone()
-            });
-        }
-    }
-    Ok(parts)
-}
-
 impl Snapshot {
     fn has_tag(&self, wanted: &str) -> bool {
         self.tags.iter().flatten().any(|tag| tag == wanted)
@@ -291,7 +212,7 @@ impl Snapshot {
         self.tags.iter().flatten().filter_map(move |tag| tag.strip_prefix(key)).map(unescape)
     }
 
-    fn short_tree(&self) -> &str {
+    pub fn short_tree(&self) -> &str {
         self.tree.get(..TREE_DIGITS).unwrap_or_default()
     }
 
@@ -321,7 +242,7 @@ impl Snapshot {
             id: self.id.clone(),
             path: path.clone(),
             quality,
-            time: restic::parse_time(&self.time)?,
+            time: parse_time(&self.time)?,
             date: self.time.get(..10)?.parse().ok()?,
             ..SavedCopy::default()
         };
@@ -446,6 +367,11 @@ impl SavedCopy {
     }
 }
 
+/// One of restic's times, since 1970. An earlier one counts as that year's start.
+pub(crate) fn parse_time(text: &str) -> Option<Duration> {
+    Some(text.parse::<Timestamp>().ok()?.as_duration().try_into().unwrap_or_default())
+}
+
 /// restic splits a tag at commas, and trims its white space.
 fn escape(value: &str) -> String {
     let mut escaped = String::new();
@@ -468,7 +394,7 @@ pub(crate) fn is_below(path: &str) -> bool {
 /// target, a snapshot of format 1 has the one volume `a`.
 #[must_use]
 pub fn parse(listing: &str, node: &str) -> Vec<SavedCopy> {
-    let snapshots: Vec<Snapshot> = restic::parse(listing).unwrap_or_default();
+    let snapshots: Vec<Snapshot> = serde_json::from_str(listing).unwrap_or_default();
     let volumes = Volumes { node: node.to_owned(), ..Volumes::default() };
     Catalog::of(&snapshots, &volumes, &|whole| Some(vec![whole.path.join("a")])).copies
 }

@@ -6,12 +6,10 @@
 //! tree.rs        measures a volume's files, and tells whether they have changed
 //! repository.rs  finds the repository, and the user who may write there
 //! settings.rs    reads `restic.env`
-//! restic.rs      runs restic
+//! program.rs     whether a usable restic is installed
 //! copies.rs      the tags of a copy, and the list of a repository's copies
 //! selection.rs   which copies belong to a volume, without I/O
 //! retention.rs   which copies expire, without I/O
-//! fill.rs        restores one volume
-//! salvage.rs     tells which files are intact after a failed restore
 //! awaited.rs     the record that volumes await their files
 //! saved.rs       the record of what the repository has
 //! coverage.rs    compares the volumes with that record
@@ -26,12 +24,10 @@ pub mod awaited;
 pub mod claims;
 pub mod copies;
 pub mod coverage;
-pub mod fill;
 mod host_paths;
+pub mod program;
 pub mod repository;
-pub mod restic;
 pub mod retention;
-mod salvage;
 pub mod saved;
 pub mod selection;
 pub mod settings;
@@ -66,7 +62,7 @@ pub const STAGING: &str = ".bramble-partial";
 /// This is in the name of a copy that is restored beside its volume, which the job does not save.
 pub const BESIDE: &str = ".bramble-copy-";
 /// The entries that a directory has without having files.
-const NO_FILES: [&str; 2] = [STAGING, "lost+found"];
+pub const NO_FILES: [&str; 2] = [STAGING, "lost+found"];
 /// The kubelet's own directory, and that of its images.
 const KUBELET_DIRS: [&str; 2] = ["/var/lib/kubelet", "/var/lib/rancher/k3s/agent"];
 /// k3s's kubelet evicts Pods once less than this part of such a disk is free.
@@ -296,7 +292,7 @@ impl Volumes {
 }
 
 /// Whether `path` is anything but a missing or an empty directory.
-fn has_files(path: &Path) -> bool {
+pub fn has_files(path: &Path) -> bool {
     match fs::read_dir(path) {
         Ok(mut entries) => entries.any(|entry| {
             !entry.is_ok_and(|entry| NO_FILES.iter().any(|name| entry.file_name() == *name))
@@ -311,7 +307,7 @@ pub fn is_repository_file(path: &Path) -> bool {
 }
 
 /// Whether two paths, which need not exist, are on one file system.
-fn shares_file_system(one: &Path, other: &Path) -> bool {
+pub fn shares_file_system(one: &Path, other: &Path) -> bool {
     let device = |path: &Path| folder::existing_part(path).metadata().map(|dir| dir.dev()).ok();
     device(one) == device(other)
 }
@@ -329,7 +325,7 @@ pub fn disk_bytes(dir: &Path) -> u64 {
 
 /// The storage directory, as the empty path, and the directories in it that only lead to `claimed`
 /// volumes. A provisioner with a `pathPattern` creates such directories.
-fn parents(claimed: &VolumeSet) -> BTreeSet<PathBuf> {
+pub fn parents(claimed: &VolumeSet) -> BTreeSet<PathBuf> {
     let is_claimed = |path: &Path| claimed.contains_key(&*path.to_string_lossy());
     let nested = claimed.keys().map(Path::new).filter(|path| path.is_relative());
     let above = nested.flat_map(|path| path.ancestors().skip(1));

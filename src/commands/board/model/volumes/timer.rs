@@ -14,12 +14,13 @@ use bramble_core::time_text::span;
 
 use super::repository::Repository;
 use super::saved::{self, has_run_failed, is_failure, result_path};
-use super::{PASSWORD, RESTORE, restic};
+use super::{PASSWORD, RESTORE};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{VOLUMES_CHOSEN, VOLUMES_STATE, VOLUMES_TIMER};
 use crate::board::model::k3s::{carried_files, state};
 use crate::board::model::service::{Service, Unit, enable_timer, start_job};
+use crate::board::model::volumes::program as restic_program;
 use crate::terminal::Result;
 
 const UNIT: &str = "bramble-volumes";
@@ -87,7 +88,7 @@ pub fn check(report: Option<&VolumeReport>, service: &Service, has_k3s: bool) ->
     match Choice::read() {
         Choice::Open if has(UnsavedReason::TimerOff) && service.has_other_destination() => {
             let cause = repository
-                .and_then(|_| restic::version())
+                .and_then(|_| restic_program::version())
                 .err()
                 .map(|error| format!(" First, {error}."));
             let message = format!(

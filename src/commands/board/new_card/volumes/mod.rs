@@ -19,15 +19,16 @@ use crate::board::model::prerequisites;
 use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::claims::Claim;
-use crate::board::model::volumes::copies::{self, Catalog, SavedCopy};
-use crate::board::model::volumes::fill::{Filler, Refill, line_for_empty};
+use crate::board::model::volumes::copies::{Catalog, SavedCopy};
 use crate::board::model::volumes::repository::{Repository, restore_command};
-use crate::board::model::volumes::restic::Restic;
 use crate::board::model::volumes::saved::{Overtaken, Saved, carried_digest, last_sequence};
 use crate::board::model::volumes::{
     PASSWORD, RESTORE, SETTINGS, VolumeSet, Volumes, claims, selection,
 };
 use crate::board::operation::{Agreement, Operation};
+use crate::board::steps::volumes::catalog;
+use crate::board::steps::volumes::fill::{Filler, Refill, line_for_empty};
+use crate::board::steps::volumes::restic::Restic;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Plan, Question, Result, failure};
 use plan::{VolumeAction, VolumeFacts, VolumeStep};
@@ -71,7 +72,7 @@ impl VolumeRestore {
             query.member.iter().fold(own.clone(), |own, node| own.of_other_node(node));
         let mut claimed = volumes.claimed(&claims);
         let read = |restic| {
-            with_elapsed("Reading the repository", || Catalog::read(restic, &volumes, &claimed))
+            with_elapsed("Reading the repository", || catalog::read(restic, &volumes, &claimed))
         };
         let Catalog { mut copies, boards, has_unreadable } =
             restic.as_ref().map(read).transpose()?.unwrap_or_default();
@@ -93,7 +94,7 @@ impl VolumeRestore {
             && volumes.is_volume(name)
             && !copies.iter().any(|copy| copy.volume.is_named(name))
         {
-            copies.extend(copies::within(&copies, name, &volumes.node, restic)?);
+            copies.extend(catalog::within(&copies, name, &volumes.node, restic)?);
         }
         if !is_running {
             claimed = selection::last_claimed(&copies, &volumes);

@@ -7,8 +7,8 @@ use bramble_core::backup::At;
 
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::copies::{SavedCopy, is_below};
-use crate::board::model::volumes::fill::Refill;
 use crate::board::model::volumes::{Volume, VolumeSet, Volumes, selection};
+use crate::board::steps::volumes::fill::Refill;
 use crate::terminal::{Result, failure};
 
 /// The arguments of `restore --volumes`.

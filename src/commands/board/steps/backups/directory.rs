@@ -18,6 +18,7 @@ use crate::board::machine::access::{self, UNUSABLE, check_value};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::volumes::repository;
+use crate::board::steps::service::ensure_user;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with
@@ -71,8 +72,7 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<()> {
     check_responds(dir)?;
     let is_share = mounts.above(dir).any(Mount::is_remote);
     // A share may not let root change the owner, so a new card's user takes the old id.
-    let owner =
-        access::ensure_user(if is_share { Owner::of(dir).map(|owner| owner.user) } else { None })?;
+    let owner = ensure_user(if is_share { Owner::of(dir).map(|owner| owner.user) } else { None })?;
     if !dir.exists() {
         create(dir, owner).map_err(|error| {
             CommandError::from(Fault::io("create", dir, &error)).remedy(advice(dir, owner))

@@ -6,9 +6,10 @@
 use bramble_core::backup::Attachments;
 use bramble_core::data_dir::DataDir;
 
+use super::capture::capture;
 use crate::board::machine::folder;
 use crate::board::model::board::Board;
-use crate::board::model::description::{BackupTarget, Description, KUBEADM_PKI, capture};
+use crate::board::model::description::{BackupTarget, Description, KUBEADM_PKI};
 use crate::board::model::k3s::K3sRecord;
 use crate::board::model::k3s::files::{CONFIG_DIR, NODE_PASSWORD};
 use crate::board::model::k3s::installation::TOKEN;

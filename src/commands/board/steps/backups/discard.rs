@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use bramble_core::backup::{BackupFile, Destination, Ledger, log_name};
 use bramble_core::error::Fault;
 
-use super::installed_destination;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::move_files_aside;
+use crate::board::model::backups::installed_destination;
 use crate::board::model::service::Service;
 
 /// Moves the stopped service's backups into a subdirectory. A restore would prefer them, because

@@ -15,8 +15,9 @@ use bramble_core::pending_file::parent;
 use walkdir::os::unix::MetadataExt as _;
 use walkdir::{DirEntry, WalkDir};
 
-use super::copies::SavedCopy;
 use super::restic::{self, Entry, Finished, ID_DIGITS, Restic};
+use crate::board::model::volumes::copies::SavedCopy;
+use crate::board::model::volumes::copies::parse_time;
 use crate::terminal::Result;
 
 /// The extension that a file gets if only a part of it is restored.
@@ -38,8 +39,7 @@ impl Salvage<'_> {
         let compare = || {
             let staged = staged_path(self.staging, dir).metadata().ok()?.modified().ok()?;
             let entries = self.restic.list(&self.copy.id, &[parent(dir).to_owned()]).ok()?;
-            let saved =
-                restic::parse_time(&entries.iter().find(|entry| entry.path == *dir)?.mtime)?;
+            let saved = parse_time(&entries.iter().find(|entry| entry.path == *dir)?.mtime)?;
             Some(
                 staged.duration_since(UNIX_EPOCH).unwrap_or_default().abs_diff(saved)
                     < TIME_RESOLUTION,

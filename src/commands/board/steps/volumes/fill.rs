@@ -23,17 +23,18 @@ use bramble_core::host::free_bytes;
 use bramble_core::pending_file::{parent, sync_dir};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::awaited::Awaited;
-use super::copies::{Quality, SavedCopy};
-use super::repository::restore_command;
 use super::restic::{self, Entry, Finished, Restic};
 use super::salvage::{DAMAGED, Salvage, staged_path};
-use super::{
-    BESIDE, NO_FILES, STAGING, Volume, Volumes, eviction_threshold, has_files, shares_file_system,
-};
 use crate::board::machine::folder::{self, is_empty};
 use crate::board::machine::mounts::Mounts;
 use crate::board::model::k3s::storage;
+use crate::board::model::volumes::awaited::Awaited;
+use crate::board::model::volumes::copies::parse_time;
+use crate::board::model::volumes::copies::{Quality, SavedCopy};
+use crate::board::model::volumes::repository::restore_command;
+use crate::board::model::volumes::{
+    BESIDE, NO_FILES, STAGING, Volume, Volumes, eviction_threshold, has_files, shares_file_system,
+};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -425,7 +426,7 @@ impl Attempt<'_> {
             let file = File::open(&staged)?;
             fchown(&file, Some(entry.uid), Some(entry.gid))?;
             file.set_permissions(Permissions::from_mode(entry.mode & 0o777))?;
-            file.set_modified(UNIX_EPOCH + restic::parse_time(&entry.mtime).unwrap_or_default())
+            file.set_modified(UNIX_EPOCH + parse_time(&entry.mtime).unwrap_or_default())
         };
         describe().map_err(failed)?;
         Ok(finished.code == Some(0))

@@ -16,10 +16,10 @@ use bramble_core::escape::{self, shell_argument};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::membership::has_address;
 use super::ssh::{SSH_FAILED, Ssh, watch_for_changed_key};
-use super::version::{self, OWN_RELEASE};
 use crate::board::model::pki::roster::RosterEntry;
+use crate::board::model::remote::membership::has_address;
+use crate::board::model::remote::version::{self, OWN_RELEASE};
 use crate::terminal::{CommandError, RELAYED_QUESTION, Result, ask, failure, has_terminal};
 
 /// Starts the agent's first line, and precedes its release. Both ends must have the same one.

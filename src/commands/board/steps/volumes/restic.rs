@@ -8,27 +8,22 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::PASSWORD;
-use super::repository::{
+use crate::board::model::service::Service;
+use crate::board::model::volumes::PASSWORD;
+use crate::board::model::volumes::program::version;
+use crate::board::model::volumes::repository::{
     READ_CAPABILITIES, RESTORE_CAPABILITIES, Repository, as_user, callers_password,
 };
-use super::settings::{PASSWORD_VARIABLES, REPOSITORY_FILE};
-use crate::board::machine::program;
-use crate::board::model::service::Service;
+use crate::board::model::volumes::settings::{PASSWORD_VARIABLES, REPOSITORY_FILE};
 use crate::terminal::{CommandError, Result, failure};
 
-/// The command that installs restic.
-pub const INSTALL: &str = "sudo apt install restic";
 /// The length of the id of a blob or a file, which is a SHA-256 hash in hexadecimal.
 pub const ID_DIGITS: usize = 64;
-/// The oldest version that has every flag in use here.
-const OLDEST: (u32, u32) = (0, 14);
 /// The exit code if another process has a lock, and the first version that has it.
 const LOCKED: i32 = 11;
 const HAS_LOCKED: (u32, u32) = (0, 17);
@@ -83,24 +78,6 @@ pub struct Entry {
     pub mode: u32,
     /// RFC 3339.
     pub mtime: String,
-}
-
-/// Whether a usable version of the program can be run.
-pub fn is_installed() -> bool {
-    version().is_ok()
-}
-
-/// Fails if the program is missing or too old.
-pub fn version() -> Result<(u32, u32)> {
-    let text = program::output(Command::new("restic").arg("version"))
-        .map_err(|_| failure("cannot run restic").hint(format!("run `{INSTALL}`")))?;
-    let mut numbers = text.split([' ', '.']).filter_map(|word| word.parse().ok());
-    let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
-    if version < OLDEST {
-        return Err(failure(format!("restic {}.{} is too old", version.0, version.1))
-            .hint("install 0.14 or later from https://restic.net"));
-    }
-    Ok(version)
 }
 
 impl Restic {
@@ -284,11 +261,6 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
         .map_err(|error| failure(format!("cannot read restic's output: {error}")))
 }
 
-/// One of restic's times, since 1970. An earlier one counts as that year's start.
-pub fn parse_time(text: &str) -> Option<Duration> {
-    Some(text.parse::<Timestamp>().ok()?.as_duration().try_into().unwrap_or_default())
-}
-
 /// The pattern for `--include` or `--exclude` that matches only `path`.
 pub fn pattern(path: &Path) -> String {
     let escape = |text: String, sign| text.replace(sign, &format!("\\{sign}"));
@@ -297,8 +269,9 @@ pub fn pattern(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::settings::VARIABLE;
     use super::*;
+    use crate::board::model::volumes::program::OLDEST;
+    use crate::board::model::volumes::settings::VARIABLE;
 
     #[test]
     fn host_name_of_the_owner_does_not_reach_restic() {

@@ -6,9 +6,9 @@ use std::path::Path;
 use bramble_core::backup::{Attachment, Attachments, SERVICE_RECORD};
 use bramble_core::error::Fault;
 
-use super::service::{BackupTarget, ServiceRecord};
 use crate::board::machine::paths::VOLUMES_JOB;
 use crate::board::model::board::Board;
+use crate::board::model::description::{BackupTarget, KUBEADM_PKI, ServiceRecord};
 use crate::board::model::k3s::files::{
     self, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, NODE_PASSWORD, carried_key_path,
 };
@@ -18,9 +18,6 @@ use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::{PASSWORD, SETTINGS, Volumes, is_repository_file};
 use crate::terminal::Result;
-
-/// kubeadm's CAs, certificates and service account key.
-pub const KUBEADM_PKI: &str = "/etc/kubernetes/pki";
 
 /// The most files that k3s's record names as left out.
 const MAX_NAMED_FILES: usize = 16;

@@ -13,17 +13,18 @@ use bramble_core::finding::Finding;
 use bramble_core::host::Mount;
 use bramble_core::pending_file::parent;
 
-use super::plan::{self, Activation, BackupFacts};
-use super::settings::BackupSettings;
 use super::{carried, directory};
 use crate::board::machine::access;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::model::backups::plan::{self, Activation, BackupFacts};
+use crate::board::model::backups::settings::BackupSettings;
 use crate::board::model::board::Board;
 use crate::board::model::description::BackupTarget;
 use crate::board::model::lockout;
 use crate::board::model::service::encryption::{CHOICES, KeyPolicy};
 use crate::board::model::service::{Service, Unit};
+use crate::board::steps::restart::quorum_risk;
 use crate::terminal::{CommandError, Result, failure};
 
 /// New settings that have been checked, but not written.
@@ -59,7 +60,7 @@ impl Change {
         let facts = BackupFacts {
             is_in_force,
             has_leader: !service.local_status().is_ok_and(|status| status.leader == 0),
-            quorum_risk: if is_in_force { None } else { service.quorum_risk() },
+            quorum_risk: if is_in_force { None } else { quorum_risk(service) },
             unmounted: self
                 .new_dir()
                 .filter(|dir| self.mounts.lacks_disk_for(dir))
@@ -114,7 +115,12 @@ impl Change {
             None => advise(error, self.destination.as_ref()),
         };
         let prove = || self.destination.iter().try_for_each(|_| back_up(service)).map_err(advise);
-        let outcome = if plan.restarts { self.settings.apply(service, &prove) } else { prove() };
+        let outcome = if plan.restarts {
+            println_detail!("Restarting bramble.service with the new settings.");
+            self.settings.apply(service, &prove)
+        } else {
+            prove()
+        };
         outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
         self.report(service);
         Ok(())
