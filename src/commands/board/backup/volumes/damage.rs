@@ -27,7 +27,7 @@ const MIN_PACKS_PER_PART: usize = 16;
 /// The nights after a repair by which the earlier copies have expired.
 const NIGHTS_TO_EXPIRE: i64 = 36;
 /// The first version of restic that can salvage the intact blobs of a pack.
-const HAS_REPAIR: (u32, u32) = (0, 17);
+const MIN_RESTIC_FOR_REPAIR: (u32, u32) = (0, 17);
 /// The part that is the whole repository.
 const WHOLE: &str = "1/1";
 
@@ -151,7 +151,7 @@ pub fn repair(restic: &Restic, dir: &Path, damage: Option<&Damage>) -> Result<()
         for id in damage.iter().flat_map(|damage| &damage.packs) {
             let file = pack_path(dir, id);
             // restic would retry an unreadable sector for a quarter of an hour, and then fail.
-            if restic.version >= HAS_REPAIR && fs::read(&file).is_ok() {
+            if restic.version >= MIN_RESTIC_FOR_REPAIR && fs::read(&file).is_ok() {
                 salvageable.push(id);
             } else if is_damaged(&file) {
                 files.push(file);
@@ -159,8 +159,11 @@ pub fn repair(restic: &Restic, dir: &Path, damage: Option<&Damage>) -> Result<()
         }
         files.iter().try_for_each(move_aside).map_err(failed)
     })?;
-    let reindex: &[&str] =
-        if restic.version >= HAS_REPAIR { &["repair", "index"] } else { &["rebuild-index"] };
+    let reindex: &[&str] = if restic.version >= MIN_RESTIC_FOR_REPAIR {
+        &["repair", "index"]
+    } else {
+        &["rebuild-index"]
+    };
     restic.run_locking(reindex)?.into_output("repair")?;
     if salvageable.is_empty() {
         return Ok(());

@@ -41,7 +41,7 @@ use crate::terminal::{CommandError, Result, failure};
 /// The bytes that stay free on the disk of the store or the system, beyond the kubelet's threshold.
 const RESERVED_BYTES: u64 = 64 << 20;
 /// The first version of restic that restores holes.
-const HAS_SPARSE: (u32, u32) = (0, 15);
+const MIN_RESTIC_FOR_HOLES: (u32, u32) = (0, 15);
 /// The most missing files that an error names. restic's messages have all.
 const MAX_NAMED_FILES: usize = 20;
 /// A disk that refuses this many bytes after a failed restore is the cause of that.
@@ -309,7 +309,8 @@ impl Attempt<'_> {
         if self.bytes().is_some_and(|bytes| bytes > self.spare_bytes()) {
             return Err(self.lack_of_space());
         }
-        let dumped = if self.restic.version < HAS_SPARSE { &copy.sparse_files[..] } else { &[] };
+        let dumped =
+            if self.restic.version < MIN_RESTIC_FOR_HOLES { &copy.sparse_files[..] } else { &[] };
         let dumped = dumped.iter().map(|path| copy.path.join(path));
         let is_wanted = |path: &PathBuf| {
             path.starts_with(self.source) && !self.unwanted.iter().any(|dir| path.starts_with(dir))
@@ -381,7 +382,7 @@ impl Attempt<'_> {
             .arg(format!("--include={}", restic::pattern(self.source)));
         let exclusion = |path: &PathBuf| format!("--include=!{}", restic::pattern(path));
         command.args(skipped.map(exclusion)).args(self.unwanted.iter().map(exclusion));
-        command.args((self.restic.version >= HAS_SPARSE).then_some("--sparse"));
+        command.args((self.restic.version >= MIN_RESTIC_FOR_HOLES).then_some("--sparse"));
         println_detail!("Restoring {volume}.");
         let finished = with_progress(|progress| {
             restic::execute(&mut command, &|pid| {

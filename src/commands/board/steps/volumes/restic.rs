@@ -26,7 +26,7 @@ use crate::terminal::{CommandError, Result, failure};
 pub const ID_DIGITS: usize = 64;
 /// The exit code if another process has a lock, and the first version that has it.
 const LOCKED: i32 = 11;
-const HAS_LOCKED: (u32, u32) = (0, 17);
+const MIN_RESTIC_FOR_LOCKED: (u32, u32) = (0, 17);
 /// How often an earlier version's failure is blamed on a lock that has ended before anyone looked.
 const MAX_UNSEEN_LOCKS: usize = 3;
 /// restic's variable for its cache. The unit names a directory in memory.
@@ -162,7 +162,7 @@ impl Restic {
     /// Repeats an `attempt` for as long as another process's lock may be what fails it.
     pub fn despite_locks(&self, attempt: &mut dyn FnMut() -> Result<Finished>) -> Result<Finished> {
         let start = Instant::now();
-        let lock_code = if self.version < HAS_LOCKED { 1 } else { LOCKED };
+        let lock_code = if self.version < MIN_RESTIC_FOR_LOCKED { 1 } else { LOCKED };
         let mut unseen = 0;
         loop {
             let finished = attempt()?;
