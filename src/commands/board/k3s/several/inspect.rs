@@ -18,6 +18,7 @@ use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::plan::{self, Own, Switch, board_of};
 use crate::board::k3s::single::proposal::Proposal;
 use crate::board::k3s::single::{Wishes, etcd_duties};
+use crate::board::machine::folder;
 use crate::board::machine::store::open_stopped;
 use crate::board::model::backups::installed_destination;
 use crate::board::model::board::Board;
@@ -378,7 +379,7 @@ fn ask_datastore(
 
 fn check_space(dir: &Path, store_bytes: u64) -> Result<()> {
     let needed = COPIES * store_bytes + WAL_BYTES;
-    match dir.ancestors().find_map(|dir| free_bytes(dir).ok()).filter(|free| *free < needed) {
+    match free_bytes(&folder::existing_part(dir)).ok().filter(|free| *free < needed) {
         Some(free) => Err(failure(format!(
             "{} needs {} of free space, and has {}",
             dir.display(),
