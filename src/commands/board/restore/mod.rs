@@ -298,9 +298,10 @@ fn plan_card(
     if candidate.encryption != Encryption::Off {
         description.encryption = candidate.encryption.clone();
     }
-    let unreadable = secret_keys::choose(board, backup, &mut description, !request.no_files)?;
+    let keys = secret_keys::choose_key_file(board, backup, &description, !request.no_files)?;
+    keys.add_to(&mut description);
     let incoming = Incoming { arrival, description, bootstrap, backups, ..Incoming::default() };
-    Ok((Card::plan(board, incoming)?, unreadable))
+    Ok((Card::plan(board, incoming)?, keys.error()))
 }
 
 /// The backups continue after the `chosen` one, unless the owner only rehearses.

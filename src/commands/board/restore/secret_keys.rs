@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 
 use bramble_core::backup::{Attachment, Backup};
 use bramble_core::kube_value::PROTOBUF;
@@ -25,15 +26,45 @@ use crate::terminal::{CommandError, Result, failure};
 /// The directories whose values the configuration covers under another name, or under several.
 const IRREGULAR: [&str; 4] = ["events", "masterleases", "peerserverleases", "ranges"];
 
-/// Puts the configuration that opens the most values of `backup` into its `description`: the
-/// board's own or, if the restore `has_files`, the carried one. Returns the error with which the
-/// restore must end if an API server would be left unable to read a value.
-pub fn choose(
+/// The encryption configuration for a restored state.
+#[derive(Default)]
+pub struct KeyChoice {
+    /// The file to put back, unless its path is not trusted.
+    file: Option<Attachment>,
+    /// The keys of the values that it does not open.
+    unreadable_keys: BTreeSet<String>,
+    /// Its path, if it replaces a file that other k3s servers have too.
+    shared_path: Option<PathBuf>,
+}
+
+impl KeyChoice {
+    /// Makes the restore put the chosen file back.
+    pub fn add_to(&self, description: &mut Description) {
+        if let Some(chosen) = &self.file {
+            description.files.retain(|file| file.path() != chosen.path());
+            description.files.push(chosen.clone());
+            description.key_path = Some(chosen.path().to_owned());
+        }
+    }
+
+    /// The error with which the restore must end, if an API server would be unable to read a value.
+    pub fn error(&self) -> Option<CommandError> {
+        let for_others = |path: &PathBuf| {
+            failure(format!("the other k3s servers need the restored {}", path.display()))
+                .remedy("Copy it to each of them, and restart k3s there")
+        };
+        describe(&self.unreadable_keys).or(self.shared_path.as_ref().map(for_others))
+    }
+}
+
+/// Chooses the configuration that opens the most values of `backup`: the board's own or, if the
+/// restore `has_files`, the one in its `description`.
+pub fn choose_key_file(
     board: &Board,
     backup: &Backup,
-    description: &mut Description,
+    description: &Description,
     has_files: bool,
-) -> Result<Option<CommandError>> {
+) -> Result<KeyChoice> {
     let described = description.settings();
     let carried = described.as_ref().and_then(named_by).and_then(|path| description.file(path));
     // A restore replaces none of the settings of an installed k3s.
@@ -42,38 +73,39 @@ pub fn choose(
         k3s.unit.is_some()
             && (named_by(&k3s.settings).is_some() || file.is_some() && file == carried)
     });
-    let is_installed = installed.is_some();
-    let Some(settings) = installed.map(|k3s| k3s.settings.clone()).or(described) else {
-        return Ok(None);
+    let Some(settings) = installed.map(|k3s| &k3s.settings).or(described.as_ref()) else {
+        return Ok(KeyChoice::default());
     };
-    let Some(path) = named_by(&settings) else {
+    let Some(path) = named_by(settings) else {
         let is_turned_off = carried.is_some() && !settings.is_on("secrets-encryption");
-        return Ok(if is_turned_off { describe(&find_unreadable(backup, b"")?) } else { None });
+        let unreadable_keys =
+            if is_turned_off { find_unreadable(backup, b"")? } else { BTreeSet::new() };
+        return Ok(KeyChoice { unreadable_keys, ..KeyChoice::default() });
     };
     // A path from the backup is not trusted.
-    let is_writable = is_installed || is_restorable(&path, &settings.server_dir());
+    let is_writable = installed.is_some() || is_restorable(&path, &settings.server_dir());
     let own = if is_writable { fs::read(&path).ok() } else { None };
-    let carried = carried.map(|file| file.contents().to_vec());
-    let mut tried = Vec::new();
-    for contents in
-        own.iter().chain(carried.iter().filter(|file| has_files && own.as_ref() != Some(file)))
+    let mut candidates = Vec::from_iter(own.as_deref());
+    if let Some(file) = carried
+        && has_files
+        && own.as_deref() != Some(file.contents())
     {
+        candidates.push(file.contents());
+    }
+    let mut tried = Vec::new();
+    for contents in candidates {
         tried.push((find_unreadable(backup, contents)?, contents));
     }
-    let Some((unreadable, best)) = tried.into_iter().min_by_key(|(keys, _)| keys.len()) else {
-        return Ok(None);
+    let Some((unreadable_keys, best)) = tried.into_iter().min_by_key(|(keys, _)| keys.len()) else {
+        return Ok(KeyChoice::default());
     };
     let is_shared = description.k3s.as_ref().is_some_and(|record| !record.is_single);
-    let for_others = (is_shared && own.as_ref().is_some_and(|own| own != best)).then(|| {
-        failure(format!("the other k3s servers need the restored {}", path.display()))
-            .remedy("Copy it to each of them, and restart k3s there")
-    });
-    if is_writable && let Ok(file) = Attachment::new(&path, 0o600, best.clone()) {
-        description.files.retain(|file| file.path() != path);
-        description.files.push(file);
-        description.key_path = Some(path);
-    }
-    Ok(describe(&unreadable).or(for_others))
+    let replaces_own = own.as_ref().is_some_and(|own| own != best);
+    Ok(KeyChoice {
+        file: if is_writable { Attachment::new(&path, 0o600, best.to_vec()).ok() } else { None },
+        unreadable_keys,
+        shared_path: (is_shared && replaces_own).then_some(path),
+    })
 }
 
 /// The keys of the values that an API server with this `configuration` cannot read.
