@@ -19,7 +19,8 @@ const HOLD: &str = "/etc/systemd/system/k3s.service.d/bramble-hold.conf";
 /// A reinstalled package needs this record in order to lift the hold.
 const HOLD_RECORD: &str = "/var/lib/bramble-handover";
 /// These entries stand for files that have the name of a command or a step as their extension.
-const RECORDS: [&str; 2] = ["/var/lib/bramble-unfinished-1", "/var/lib/bramble-remaining-1"];
+const RECORDS: [&str; 3] =
+    ["/var/lib/bramble-journal-1", "/var/lib/bramble-unfinished-1", "/var/lib/bramble-remaining-1"];
 
 fn paths() -> Vec<String> {
     let parse =

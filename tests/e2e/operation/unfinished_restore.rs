@@ -29,9 +29,19 @@ fn system_restore_is_given_up_for_the_present_store() {
     let Some(Interrupted { site, .. }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
     // A failing card has damaged the record, and has had no space for the first entry.
     site.ok("echo damaged >/var/lib/bramble-restore/revision");
-    site.ok(r#"sed -i '/^."restore"/d' /var/lib/bramble-journal-1.jsonl"#);
+    site.ok("rm -f /var/lib/bramble-journal-1.restore");
     site.ok("umount /mnt/usb; bramble restore /var/lib/bramble --yes");
     site.assert_has_reached("bramble");
+}
+
+#[test]
+fn system_restore_with_damaged_entries_stays_unfinished_until_it_is_repeated() {
+    let Some(Interrupted { site, line }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
+    site.ok("for key in restore replacement; do head -c 64 /dev/zero >/var/lib/bramble-journal-1.$key; done");
+    assert!(site.unfinished(1).is_some());
+    site.ok(&format!("{} --yes", line.trim_suffix(" --yes")));
+    assert!(site.unfinished(1).is_none());
+    site.ok("! ls /var/lib/bramble-journal-1.*");
 }
 
 #[test]

@@ -12,7 +12,7 @@ const INTERRUPTED: &str = "b71f30b1-64bit-switch-killed";
 
 const DATABASE: &str = "/var/lib/rancher/k3s/server/db/state.db";
 const DROP_IN: &str = "/etc/rancher/k3s/config.yaml.d/bramble.yaml";
-const JOURNAL: &str = "/var/lib/bramble-journal-1.jsonl";
+const JOURNAL: &str = "/var/lib/bramble-journal-1.switch";
 /// Prints the converted objects with their revisions.
 const LIST_PODS: &str = "bramble get /registry/pods/ --prefix -w fields | grep -E \"^.(Key|CreateRevision|ModRevision|Lease)\"; \
                          bramble get /registry/pods/ --prefix | sha256sum";

@@ -56,7 +56,7 @@ check_keys() {
 }
 
 check_is_finished() {
-    [ ! -e "$box/pi1/var/lib/bramble-journal-1.jsonl" ] || fail "no record of an unfinished command should remain"
+    [ ! -e "$box/pi1/var/lib/bramble-journal-1.switch" ] || fail "no record of an unfinished command should remain"
 }
 
 # create_kubernetes_objects NAMESPACE

@@ -16,13 +16,14 @@ pub const OWNERS_VARIABLES: &str = "/etc/default/bramble";
 
 // Every command
 
-/// The commands that have not finished. Its name has the version of its format.
-pub const JOURNAL: &str = "/var/lib/bramble-journal-1.jsonl";
+/// With a dot and a key, one entry about a command that has not finished. Its name has the version of
+/// its format.
+pub const JOURNAL: &str = "/var/lib/bramble-journal-1";
 /// With a dot and the name of a step, the record that the step remains for the owner. In this
 /// format, 1, it holds one line of detail, which for the volumes is JSON.
 pub const REMAINING: &str = "/var/lib/bramble-remaining-1";
 
-// The records of releases up to 0.10.0, which `model/journal/earlier.rs` describes and converts
+// The records of releases up to 0.10.0, which `model/journal/earlier.rs` reads
 
 pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
 pub const RESTORE_UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";

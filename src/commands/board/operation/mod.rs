@@ -25,7 +25,7 @@ use bramble_core::config::lossless;
 use bramble_core::escape::{shell_argument, shell_word};
 
 use super::machine::{access, folder};
-use super::model::journal::{Arguments, Journal};
+use super::model::journal::Arguments;
 use super::model::remaining::Remaining;
 use super::model::remote::membership::is_local;
 use super::model::service::Unit;
@@ -89,7 +89,7 @@ pub fn run<T>(
     let (_lock, board) = enter().map_err(CommandError::unchanged)?;
     let operation = Operation {
         consent: invocation.consent,
-        is_resumed: Journal::read().begun.contains_key(kind.name()),
+        is_resumed: Arguments::read(kind.name()).is_some(),
         kind,
         arguments,
         has_begun: Cell::new(false),
@@ -140,9 +140,7 @@ impl Operation {
         self.has_begun.set(true);
         if let Some(arguments) = &self.arguments {
             // A full card must not keep the owner from moving the store or its backups off it.
-            _ = Journal::update(|journal| {
-                journal.begun.insert(self.kind.name().to_owned(), arguments.clone());
-            });
+            _ = arguments.save(self.kind.name());
         }
         Ok(Some(Agreement(self)))
     }

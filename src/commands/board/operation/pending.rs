@@ -1,6 +1,6 @@
 //! Tells the next command and the status which commands have not finished.
 //!
-//! Besides the [`Journal`], that follows from the record of a hand-over, the link that `disk` leaves,
+//! Besides the journal, that follows from the record of a hand-over, the link that `disk` leaves,
 //! and the trial settings of `backup`. The server shows the findings in
 //! `/run/bramble-unfinished-1.json`, whose name has the version of its format.
 
@@ -18,7 +18,7 @@ use crate::board::machine::folder::{self, Readers};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, SALVAGE};
 use crate::board::model::backups::settings::is_on_trial;
 use crate::board::model::board::Board;
-use crate::board::model::journal::{self, Arguments, Journal};
+use crate::board::model::journal::{Arguments, Replacement, SwitchRecord};
 use crate::board::model::k3s::Handover;
 use crate::board::model::k3s::handover::{IF_LOST, UNFINISHED};
 use crate::board::model::k3s::state::can_resume;
@@ -55,8 +55,7 @@ pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
             arguments: Arguments::public(record.command_line()),
         });
     }
-    let journal = Journal::read();
-    if let Some(record) = &journal.switch {
+    if let Ok(Some(record)) = SwitchRecord::read() {
         let is_current = Assessment::take()
             .is_ok_and(|assessment| assessment.facts.as_ref().is_some_and(can_resume));
         all.push(Pending {
@@ -65,22 +64,22 @@ pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
         });
     }
     let empty = data_dir.map(DataDir::at).filter(|dirs| !dirs.member.exists());
-    all.extend(NOTED.into_iter().filter_map(|kind| read_one(&journal, kind, empty.as_ref())));
+    all.extend(NOTED.into_iter().filter_map(|kind| read_one(kind, empty.as_ref())));
     all
 }
 
 /// The furthest record of the command `kind`. `empty` is the service's data directory, if that has
 /// no store.
-fn read_one(journal: &Journal, kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
-    let begun = journal.begun.get(kind.name());
+fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
+    let begun = Arguments::read(kind.name());
     let moved_to = empty.and_then(|dirs| fs::read_link(dirs.moved_link()).ok());
-    let (progress, arguments) = match (kind, moved_to, &journal.replacement) {
+    let (progress, arguments) = match (kind, moved_to, Replacement::read()) {
         (Kind::Disk, Some(target), _) => {
             let line = format!("sudo bramble disk {}", shell_word(&target));
             (Progress::Moved, Arguments::public(line))
         }
         (Kind::Restore, _, Some(replacement)) => {
-            let mut arguments = replacement.arguments.clone();
+            let mut arguments = replacement.arguments;
             // The agreement does not hold for a store that may have had writes since.
             if replacement.yes && empty.is_some() {
                 arguments.line += " --yes";
@@ -90,7 +89,7 @@ fn read_one(journal: &Journal, kind: Kind, empty: Option<&DataDir>) -> Option<Pe
         (Kind::Backup, ..) if begun.is_none() && is_on_trial() => {
             (Progress::Begun(kind), Arguments::public("sudo bramble backup"))
         }
-        _ => (Progress::Begun(kind), begun?.clone()),
+        _ => (Progress::Begun(kind), begun?),
     };
     Some(Pending { progress, arguments })
 }
@@ -127,20 +126,18 @@ pub fn refusal(way_out: &str, line: &str) -> CommandError {
 /// Removes the entry of the command that has `ended`, and all records of the `completed` ones. If a
 /// power cut undoes this, their next run merely repeats its last step.
 pub(super) fn close(ended: Option<Kind>, completed: &[Kind]) -> Result<()> {
-    let ends_restore = completed.contains(&Kind::Restore);
-    if ends_restore {
-        folder::remove_unsynced(SALVAGE)?;
+    if let Some(kind) = ended {
+        // An entry that cannot be removed only keeps the status warning.
+        _ = Arguments::remove(kind.name());
     }
-    let result = Journal::update(|journal| {
-        for kind in ended.iter().chain(completed) {
-            journal.begun.remove(kind.name());
-        }
-        if ends_restore {
-            journal.replacement = None;
-        }
-    });
-    // The command's own entry only keeps the status warning if it cannot be removed.
-    if completed.is_empty() { Ok(()) } else { result }
+    for kind in completed {
+        Arguments::remove(kind.name())?;
+    }
+    if completed.contains(&Kind::Restore) {
+        folder::remove_unsynced(SALVAGE)?;
+        Replacement::remove()?;
+    }
+    Ok(())
 }
 
 /// Tells the running server of the unfinished commands and steps, other than those in k3s's
@@ -167,11 +164,8 @@ fn publish_with(others: impl Fn() -> Vec<Finding>) {
     let mut published = None;
     // A command may end, and publish that, between the reading and the writing.
     loop {
-        let journal = Journal::read();
         let mut findings = Vec::from_iter(
-            NOTED
-                .into_iter()
-                .filter_map(|kind| Some(read_one(&journal, kind, None)?.public_finding(kind))),
+            NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))),
         );
         findings.extend(others());
         if published.as_ref() == Some(&findings) {
@@ -229,11 +223,12 @@ impl Pending {
     /// key is.
     fn public_finding(&self, kind: Kind) -> Finding {
         let Arguments { line, is_private, .. } = &self.arguments;
-        let shown = if *is_private {
-            format!("sudo cat {}", journal::file_of(kind.name()))
+        let file = if self.progress == Progress::Restoring {
+            Replacement::file()
         } else {
-            line.clone()
+            Arguments::file(kind.name())
         };
+        let shown = if *is_private { format!("sudo cat {}", file.display()) } else { line.clone() };
         self.finding(Warning).run(shown)
     }
 
@@ -247,11 +242,11 @@ impl Pending {
                 format!("To keep a store that is in place, run `sudo bramble restore {dir}`")
             }
             Progress::Moved => format!("If the new disk is lost, run `sudo bramble disk {dir}`"),
-            Progress::Begun(kind) if !Journal::read().begun.contains_key(kind.name()) => {
+            Progress::Begun(kind) if Arguments::read(kind.name()).is_none() => {
                 "Its trial settings also end with a reboot".into()
             }
             Progress::Begun(kind) => {
-                format!("To give it up, run `{}`", journal::removal_line(kind.name()))
+                format!("To give it up, run `sudo rm {}`", Arguments::file(kind.name()).display())
             }
         }
     }

@@ -15,7 +15,7 @@ use bramble_core::server::DatedRevision;
 use super::arguments::RestoreArgs;
 use crate::board::machine::folder;
 use crate::board::machine::paths::{RESTORE_DIR, RESTORE_REVISION, SALVAGE};
-use crate::board::model::journal::{Journal, Replacement};
+use crate::board::model::journal::Replacement;
 use crate::terminal::Result;
 
 /// The record of the last restore.
@@ -30,7 +30,7 @@ impl LastRestore {
     /// Reads the record. A damaged revision counts as none, because the card may be failing.
     pub fn read() -> LastRestore {
         let last = DatedRevision::read(Path::new(RESTORE_REVISION));
-        LastRestore { last: last.unwrap_or_default(), unfinished: Journal::read().replacement }
+        LastRestore { last: last.unwrap_or_default(), unfinished: Replacement::read() }
     }
 
     /// Whether a store at `revision` is the result of the interrupted restore. After a reboot, it
@@ -75,12 +75,12 @@ pub fn begin(
         label: label(source, request),
         backup: file.map(|file| file.name.clone()),
     };
-    Journal::update(|journal| journal.replacement = Some(replacement))
+    replacement.save()
 }
 
 /// The scheduled backup that the interrupted restore has chosen.
 pub fn restored_file() -> Option<BackupFile> {
-    BackupFile::parse(&Journal::read().replacement?.backup?, 0)
+    BackupFile::parse(&Replacement::read()?.backup?, 0)
 }
 
 fn label(source: &Source, request: &RestoreArgs) -> String {

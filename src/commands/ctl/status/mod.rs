@@ -15,7 +15,7 @@ use bramble_core::finding::{Finding, FindingId};
 use bytes::Bytes;
 
 use crate::board::machine::paths::HANDOVER_JOURNAL;
-use crate::board::model::journal::Journal;
+use crate::board::model::journal::SwitchRecord;
 use crate::board::model::service::Unit;
 use crate::board::operation::pending;
 use crate::board::report;
@@ -116,7 +116,7 @@ fn refresh_reports() {
             report::publish();
         };
         // An outdated report would hide an unfinished change of k3s's datastore.
-        let is_switching = Journal::read().switch.is_some() || Path::new(HANDOVER_JOURNAL).exists();
+        let is_switching = SwitchRecord::exists() || Path::new(HANDOVER_JOURNAL).exists();
         block_on(timeout_after(
             Some(if is_switching || report::is_missing() {
                 REPORT_TIMEOUT

@@ -73,7 +73,7 @@ use super::past::{Past, Scope};
 use super::server::Server;
 use super::source::KeySource;
 use crate::board::k3s::pause;
-use crate::board::model::journal::Journal;
+use crate::board::model::journal::Arguments;
 use crate::board::operation::{self, Invocation, Kind};
 use crate::frontend::command::Run;
 use crate::frontend::flags::CommandLine;
@@ -296,7 +296,7 @@ impl UndoCommand<'_> {
 /// Whether this board's journal has an interrupted undo that goes back to `since`, or that names
 /// no moment either.
 fn is_noted(since: Option<At>) -> bool {
-    let Some(noted) = Journal::read().begun.remove(Kind::Undo.name()) else { return false };
+    let Some(noted) = Arguments::read(Kind::Undo.name()) else { return false };
     match since {
         Some(At::Revision(revision)) => noted.since == Some(revision),
         Some(At::Time(_)) => false,

@@ -1,5 +1,5 @@
-//! Reads the separate records in which releases up to 0.10.0 kept their unfinished commands. The
-//! next change of the journal takes them in, and removes them.
+//! Reads the separate records in which releases up to 0.10.0 kept their unfinished commands. Each
+//! stands for an entry of the journal, until that entry is written or removed.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -10,71 +10,47 @@
 //! | [`SWITCH_RECORD`] | A [`SwitchRecord`](super::SwitchRecord) in JSON, with `"version": 1` |
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bramble_core::backup::Destination;
 
-use super::{Arguments, Journal, Replacement};
-use crate::board::machine::folder;
+use super::{Arguments, REPLACEMENT, RESTORE, Replacement, SWITCH};
 use crate::board::machine::paths::{
     NOTE, RESTORE_BACKUP, RESTORE_COMMAND, RESTORE_UNFINISHED, SWITCH_RECORD,
 };
-use crate::terminal::Result;
 
-const NOTED: [&str; 7] = ["backup", "disk", "install", "recover", "rejoin", "restore", "undo"];
-
-/// Adds the records to `journal`. They override its entries, which are older after a rollback.
-pub fn add_to(journal: &mut Journal) -> Result<()> {
-    for name in NOTED {
-        if let Ok(line) = fs::read_to_string(note(name)) {
-            journal.begun.insert(name.to_owned(), arguments(&line));
-        }
+/// The file whose existence stands for the entry `key`.
+pub fn path(key: &str) -> PathBuf {
+    match key {
+        REPLACEMENT => RESTORE_UNFINISHED.into(),
+        SWITCH => SWITCH_RECORD.into(),
+        name => Path::new(NOTE).with_added_extension(name),
     }
-    if Path::new(RESTORE_UNFINISHED).exists() {
-        let line = fs::read_to_string(RESTORE_COMMAND);
-        let line = line.as_deref().unwrap_or("sudo bramble restore");
-        journal.replacement = Some(Replacement {
-            arguments: arguments(line.trim_suffix(" --yes")),
-            yes: line.ends_with(" --yes"),
-            label: fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default(),
-            backup: fs::read_to_string(RESTORE_BACKUP).ok().filter(|name| !name.is_empty()),
-        });
-    }
-    if let Some(text) = folder::read_if_exists(SWITCH_RECORD)? {
-        match serde_json::from_str(&text) {
-            Ok(record) => journal.switch = Some(record),
-            Err(_) => journal.damaged.push(format!("{SWITCH_RECORD} is damaged")),
-        }
-    }
-    Ok(())
 }
 
-/// Whether there is a record of an unfinished command.
-pub fn exist() -> bool {
-    records().any(|path| Path::new(&path).exists())
+/// The note of the command `name`.
+pub fn arguments(name: &str) -> Option<Arguments> {
+    Some(parse(&fs::read_to_string(path(name)).ok()?))
 }
 
-/// Removes all records, durably.
-pub fn remove() -> Result<()> {
-    records()
-        .chain([RESTORE_COMMAND, RESTORE_BACKUP].map(String::from))
-        .try_for_each(folder::remove)
+/// The record of an unfinished restore. A damaged file counts as an empty one.
+pub fn replacement() -> Option<Replacement> {
+    let line = fs::read_to_string(line_of_replacement()?);
+    let line = line.as_deref().unwrap_or(RESTORE);
+    Some(Replacement {
+        arguments: parse(line.trim_suffix(" --yes")),
+        yes: line.ends_with(" --yes"),
+        label: fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default(),
+        backup: fs::read_to_string(RESTORE_BACKUP).ok().filter(|name| !name.is_empty()),
+    })
 }
 
-/// The note of the command `name`, if there is one.
-pub fn file_of(name: &str) -> Option<String> {
-    Some(note(name)).filter(|path| Path::new(path).exists())
+/// The file with the shell command of that restore, if there is one.
+pub fn line_of_replacement() -> Option<PathBuf> {
+    Path::new(RESTORE_UNFINISHED).exists().then(|| RESTORE_COMMAND.into())
 }
 
-fn records() -> impl Iterator<Item = String> {
-    NOTED.map(note).into_iter().chain([RESTORE_UNFINISHED, SWITCH_RECORD].map(String::from))
-}
-
-fn note(name: &str) -> String {
-    format!("{NOTE}.{name}")
-}
-
-fn arguments(line: &str) -> Arguments {
+fn parse(line: &str) -> Arguments {
     let Some(words) = shlex::split(line) else {
         return Arguments { is_private: true, ..Arguments::public(line) };
     };
@@ -99,7 +75,7 @@ mod tests {
             ("sudo bramble backup 's3://backups/home?region=eu'", true, None),
             ("sudo bramble backup 's3://backups/ho", true, None),
         ] {
-            assert_eq!(arguments(line), Arguments { line: line.into(), is_private, since });
+            assert_eq!(parse(line), Arguments { line: line.into(), is_private, since });
         }
     }
 }

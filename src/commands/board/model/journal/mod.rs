@@ -2,34 +2,33 @@
 //!
 //! ```text
 //! switch.rs   the entry of `k3s switch` and `k3s leave`
-//! earlier.rs  converts the separate records of releases up to 0.10.0
+//! earlier.rs  reads the records of releases up to 0.10.0 as entries
 //! ```
 //!
 //! # Format 1
 //!
-//! Each line of [`JOURNAL`] is one JSON object with a single key, so that an owner can give one
-//! command up with `sed`, and a damaged line affects no other. Only root can read the file. It does
-//! not exist while it would be empty.
+//! Each entry is one JSON object in its own file, which is [`JOURNAL`] with the entry's key as its
+//! extension. An entry can thus end on a full card, the owner can give one up with `rm`, and damage
+//! to one affects no other.
 //!
-//! | Key | Value | Exists |
-//! |---|---|---|
-//! | `backup`, `restore`, `disk`, `install`, `recover`, `rejoin`, `undo` | [`Arguments`] | From the owner's agreement until the command ends |
-//! | `replacement` | [`Replacement`] | From before a restore moves the store until a command has settled that |
-//! | `switch` | [`SwitchRecord`] | Until k3s runs on one of its two datastores |
+//! | Key | Value | Exists | Readers |
+//! |---|---|---|---|
+//! | Each of [`COMMANDS`] | [`Arguments`] | From the owner's agreement until the command ends | Root |
+//! | `replacement` | [`Replacement`] | From before a restore moves the store until a command has settled that | Root |
+//! | `switch` | [`SwitchRecord`] | Until k3s runs on one of its two datastores | Everyone |
 //!
-//! A link or a drop-in that commits a step is its own record. Three others have their own files: a
-//! hand-over, which other boards read without sudo, and each step that remains for the owner, which
-//! the owner gives up by itself.
+//! A link or a drop-in that commits a step is its own record. So are a hand-over, which belongs to
+//! several boards, and the steps that remain for the owner after a command has ended.
 
 mod earlier;
 mod switch;
 
-use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
-use bramble_core::escape::shell_argument;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::board::machine::folder;
 use crate::board::machine::paths::JOURNAL;
@@ -37,8 +36,22 @@ use crate::terminal::Result;
 
 pub use switch::{Direction, Original, SwitchRecord};
 
+/// The keys of the commands' entries, each with the line that stands in for a damaged one.
+const COMMANDS: [(&str, &str); 7] = [
+    ("backup", "sudo bramble backup"),
+    ("disk", "sudo bramble disk"),
+    ("install", "bramble cluster sync --ssh"),
+    ("recover", "sudo bramble cluster recover"),
+    ("rejoin", "sudo bramble cluster rejoin"),
+    ("restore", RESTORE),
+    ("undo", "sudo bramble undo"),
+];
+const RESTORE: &str = "sudo bramble restore";
 const REPLACEMENT: &str = "replacement";
 const SWITCH: &str = "switch";
+/// The modes of the files.
+const PRIVATE: u32 = 0o600;
+const PUBLIC: u32 = 0o644;
 
 /// The arguments of a command, as far as a later run or the status needs them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,134 +80,110 @@ pub struct Replacement {
     pub backup: Option<String>,
 }
 
-/// The entries at one moment.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Journal {
-    /// The commands that have begun, by their names.
-    pub begun: BTreeMap<String, Arguments>,
-    pub replacement: Option<Replacement>,
-    pub switch: Option<SwitchRecord>,
-    /// The lines that cannot be parsed. They are written back as they are.
-    damaged: Vec<String>,
-}
-
 impl Arguments {
     /// The arguments of a `line` that anyone may see.
     pub fn public(line: impl Into<String>) -> Arguments {
         Arguments { line: line.into(), ..Arguments::default() }
     }
-}
 
-impl Journal {
-    /// The journal, as far as this user can read it.
-    pub fn read() -> Journal {
-        Journal::try_read().unwrap_or_default()
+    /// The entry of the command `name`, if that has begun and not ended.
+    pub fn read(name: &str) -> Option<Arguments> {
+        let (_, plain) = COMMANDS.iter().find(|(key, _)| *key == name)?;
+        earlier::arguments(name).or_else(|| read(name, || Arguments::public(*plain)))
     }
 
-    fn try_read() -> Result<Journal> {
-        let mut journal = Journal::parse(&folder::read_if_exists(JOURNAL)?.unwrap_or_default());
-        earlier::add_to(&mut journal)?;
-        Ok(journal)
+    /// Records durably that the command `name` has begun.
+    pub fn save(&self, name: &str) -> Result<()> {
+        write(name, self, PRIVATE)
     }
 
-    /// Applies `change`, durably unless no entry remains. The caller holds the board's lock.
-    pub fn update(change: impl FnOnce(&mut Journal)) -> Result<()> {
-        let present = Journal::try_read()?;
-        let mut changed = present.clone();
-        change(&mut changed);
-        if changed == present {
-            return Ok(());
-        }
-        if earlier::exist() {
-            // They would override the change, so they go first. A full card can still remove all.
-            if changed != Journal::default() {
-                present.write()?;
-            }
-            earlier::remove()?;
-        }
-        changed.write()
+    /// Records that it has ended. A power cut may undo this.
+    pub fn remove(name: &str) -> Result<()> {
+        remove(name)
     }
 
-    fn write(&self) -> Result<()> {
-        match self.text() {
-            text if text.is_empty() => folder::remove_unsynced(JOURNAL).map(drop),
-            text => folder::write_private(JOURNAL, &text),
-        }
-    }
-
-    fn parse(text: &str) -> Journal {
-        let mut journal = Journal::default();
-        for line in text.lines().filter(|line| !line.trim().is_empty()) {
-            if journal.add(line).is_none() {
-                journal.damaged.push(line.to_owned());
-            }
-        }
-        journal
-    }
-
-    fn add(&mut self, line: &str) -> Option<()> {
-        fn typed<T: DeserializeOwned>(value: Value) -> Option<T> {
-            serde_json::from_value(value).ok()
-        }
-        let (key, value) =
-            serde_json::from_str::<BTreeMap<String, Value>>(line).ok()?.pop_first()?;
-        match key.as_str() {
-            REPLACEMENT => self.replacement = Some(typed(value)?),
-            SWITCH => self.switch = Some(typed(value)?),
-            _ => {
-                self.begun.insert(key, typed(value)?);
-            }
-        }
-        Some(())
-    }
-
-    fn text(&self) -> String {
-        fn line(key: &str, value: &impl Serialize) -> String {
-            bramble_core::json::to_string(&BTreeMap::from([(key, value)]))
-        }
-        let mut lines = Vec::from_iter(self.begun.iter().map(|(name, begun)| line(name, begun)));
-        lines.extend(self.replacement.iter().map(|entry| line(REPLACEMENT, entry)));
-        lines.extend(self.switch.iter().map(|entry| line(SWITCH, entry)));
-        lines.extend(self.damaged.iter().cloned());
-        lines.into_iter().map(|line| line + "\n").collect()
+    /// The file that has the line of the command `name`.
+    pub fn file(name: &str) -> PathBuf {
+        file(name)
     }
 }
 
-/// The file that has the line of the unfinished command `name`.
-pub fn file_of(name: &str) -> String {
-    earlier::file_of(name).unwrap_or_else(|| JOURNAL.to_owned())
+impl Replacement {
+    /// The entry, if a restore has left one.
+    pub fn read() -> Option<Replacement> {
+        let damaged =
+            || Replacement { arguments: Arguments::public(RESTORE), ..Replacement::default() };
+        earlier::replacement().or_else(|| read(REPLACEMENT, damaged))
+    }
+
+    /// Writes the entry durably.
+    pub fn save(&self) -> Result<()> {
+        write(REPLACEMENT, self, PRIVATE)
+    }
+
+    /// Records that the store is settled. A power cut may undo this.
+    pub fn remove() -> Result<()> {
+        remove(REPLACEMENT)
+    }
+
+    /// The file that has the line of that restore.
+    pub fn file() -> PathBuf {
+        earlier::line_of_replacement().unwrap_or_else(|| path(REPLACEMENT))
+    }
 }
 
-/// The shell command with which the owner gives up the unfinished command `name`.
-pub fn removal_line(name: &str) -> String {
-    match earlier::file_of(name) {
-        Some(file) => format!("sudo rm {file}"),
-        None => format!("sudo sed -i {} {JOURNAL}", shell_argument(&format!("/^.\"{name}\"/d"))),
+fn path(key: &str) -> PathBuf {
+    Path::new(JOURNAL).with_added_extension(key)
+}
+
+/// The file that has the entry `key` now. An earlier release's is the newer one, after a rollback.
+fn file(key: &str) -> PathBuf {
+    Some(earlier::path(key)).filter(|old| old.exists()).unwrap_or_else(|| path(key))
+}
+
+/// An entry that is `damaged` or unreadable still shows that its command has not finished. A user
+/// other than root learns of none.
+fn read<T: DeserializeOwned>(key: &str, damaged: impl FnOnce() -> T) -> Option<T> {
+    match fs::read(path(key)) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+            None
+        }
+        read => Some(
+            read.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_else(damaged),
+        ),
     }
+}
+
+fn write(key: &str, entry: &impl Serialize, mode: u32) -> Result<()> {
+    let text = bramble_core::json::to_string(entry) + "\n";
+    folder::write_with_mode(&path(key), text.as_bytes(), mode)?;
+    folder::remove(earlier::path(key))
+}
+
+fn remove(key: &str) -> Result<()> {
+    [path(key), earlier::path(key)]
+        .iter()
+        .try_for_each(|file| folder::remove_unsynced(file).map(drop))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FORMAT_1: &str = include_str!("../../../../../tests/compat/fixtures/journal-1.jsonl");
-
-    #[test]
-    fn format_1_is_read_and_written() {
-        let journal = Journal::parse(FORMAT_1);
-        assert_eq!(journal.begun["undo"].since, Some(41));
-        assert!(journal.begun["backup"].is_private);
-        assert_eq!(journal.replacement.as_ref().unwrap().label, "/mnt/usb/bramble --at 7");
-        assert_eq!(journal.switch.as_ref().unwrap().copy, Some(7));
-        assert_eq!(journal.damaged, [""; 0]);
-        assert_eq!(journal.text(), FORMAT_1);
+    fn read_and_written<T: DeserializeOwned + Serialize>(text: &str) -> T {
+        let entry = serde_json::from_str(text).unwrap();
+        assert_eq!(bramble_core::json::to_string(&entry), text);
+        entry
     }
 
     #[test]
-    fn damaged_line_is_kept_and_hides_no_other() {
-        for damaged in ["{\"switch\":{\"command\":\"lea", "{\"switch\":7}", "{}", "\0\0"] {
-            let journal = Journal::parse(&format!("{damaged}\r\n\n{FORMAT_1}"));
-            assert_eq!(journal.text(), format!("{FORMAT_1}{damaged}\n"));
-        }
+    fn format_1_is_read_and_written() {
+        let fixture = include_str!("../../../../../tests/compat/fixtures/journal-1.txt");
+        let entry =
+            |key: &str| fixture.lines().find_map(|line| line.strip_prefix(key)).unwrap().trim();
+        assert!(read_and_written::<Arguments>(entry("backup")).is_private);
+        assert_eq!(read_and_written::<Arguments>(entry("undo")).since, Some(41));
+        assert!(read_and_written::<Replacement>(entry(REPLACEMENT)).yes);
+        assert_eq!(read_and_written::<SwitchRecord>(entry(SWITCH)).copy, Some(7));
     }
 }

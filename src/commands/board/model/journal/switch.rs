@@ -4,13 +4,13 @@
 //! It holds the cluster id of
 //! the store that is only a copy, which a rerun may move aside, and the revision of the conversion.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bramble_core::pending_file::{parent, sync_dir};
 use serde::{Deserialize, Serialize};
 
-use super::Journal;
-use crate::board::machine::paths::{JOURNAL, SWITCH_RECORD};
+use super::{PUBLIC, SWITCH, file, remove, write};
+use crate::board::machine::folder;
 use crate::terminal::{Result, failure};
 
 /// One of the two commands.
@@ -64,25 +64,29 @@ impl SwitchRecord {
         SwitchRecord { command, keeps_service, copy: None, source: None }
     }
 
-    /// Reads the record, if there is one. Fails if a damaged line of the journal may be that.
+    /// Reads the record, if there is one. Fails if it is damaged, because it has the way back.
     pub fn read() -> Result<Option<SwitchRecord>> {
-        let journal = Journal::try_read()?;
-        if journal.switch.is_some() || journal.damaged.is_empty() {
-            return Ok(journal.switch);
-        }
-        let file = if Path::new(SWITCH_RECORD).exists() { SWITCH_RECORD } else { JOURNAL };
-        Err(failure(format!("{file}, the record of an interrupted command, is damaged or too new"))
-            .hint("remove it"))
+        let file = file(SWITCH);
+        let Some(text) = folder::read_if_exists(&file)? else { return Ok(None) };
+        serde_json::from_str(&text).map(Some).map_err(|_| {
+            let cause = "the record of an interrupted `bramble k3s`, is damaged or too new";
+            failure(format!("{}, {cause}", file.display())).hint("remove it")
+        })
+    }
+
+    /// Whether there is a record, even a damaged one.
+    pub fn exists() -> bool {
+        file(SWITCH).exists()
     }
 
     /// Writes the record durably.
     pub fn save(&self) -> Result<()> {
-        Journal::update(|journal| journal.switch = Some(self.clone()))
+        write(SWITCH, self, PUBLIC)
     }
 
     /// Records durably that nothing remains to be done.
     pub fn remove(self) -> Result<()> {
-        Journal::update(|journal| journal.switch = None)?;
-        Ok(sync_dir(parent(Path::new(JOURNAL)))?)
+        remove(SWITCH)?;
+        Ok(sync_dir(parent(&file(SWITCH)))?)
     }
 }
