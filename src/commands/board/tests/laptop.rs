@@ -87,7 +87,10 @@ impl Laptop {
     fn save(&mut self, plan: &Rollout, boards: &mut Boards) {
         self.directory = Directory { clients: vec!["app".into()], ..plan.directory.clone() };
         self.directory.ca.get_or_insert_with(|| new_hash(boards));
-        let record = &mut self.directory.record;
+        let Directory { record, folders, .. } = &mut self.directory;
+        // A former board's folder stays.
+        folders.retain(|board| record.roster.get(&board.name).is_none());
+        folders.extend(record.roster.boards.iter().cloned());
         for name in
             record.roster.boards.iter().map(|board| board.name.clone()).chain([folder_name("app")])
         {

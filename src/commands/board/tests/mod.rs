@@ -188,6 +188,23 @@ fn index(random: &SimRandom, len: usize) -> usize {
 }
 
 #[test]
+fn removal_that_has_reached_no_member_is_cancelled_by_sync_and_completed_by_remove() {
+    let remove = Command::Remove(vec!["pi2".into()]);
+    let mut world = World::new(&SimRandom::new(0));
+    let interrupt = |world: &mut World| {
+        world.laptop.run(&remove, Run { installs: 0, ..WHOLE }, &mut world.boards).unwrap_err();
+    };
+    interrupt(&mut world);
+    world.run(&Command::Sync(Vec::new())).unwrap();
+    assert!((0..3).all(|at| world.boards.serves_data(at)));
+
+    interrupt(&mut world);
+    world.run(&remove).unwrap();
+    assert!(world.boards.hosts[2].is_stopped);
+    assert_eq!(world.boards.cluster(0).members.len(), 2);
+}
+
+#[test]
 fn commands_hold_in_any_order() {
     let runs = seeds().end - seeds().start;
     let mut successes = 0;

@@ -306,14 +306,24 @@ fn revocation_asks_if_the_quorum_may_need_a_board_with_another_release() {
 }
 
 #[test]
-fn removal_can_be_repeated_for_a_former_board_with_another_release() {
+fn removal_revokes_nothing_until_the_boards_server_has_its_new_key() {
     let rig = Rig::new();
     rig.run("init pi1 pi2 pi3").success();
     rig.run("remove pi3").success();
     fs::write(rig.path("pi3.release"), "0.10.0").unwrap();
-    let output = rig.run("remove pi3 --ssh").success();
-    assert!(output.contains("If pi3 stays a k3s server, upgrade its Bramble"), "{output}");
-    assert_eq!(rig.take_steps(), ["pi1 install pi1 --remove pi3", "pi2 install pi2 --remove pi3"]);
+    let output = rig.run("remove pi3 --ssh");
+    output.failure(1, "cannot install the folder of pi3: it has Bramble 0.10.0");
+    output.failure(1, "bramble cluster revoke pi3 --ssh");
+    assert_eq!(rig.take_steps(), [""; 0]);
+
+    // The board cannot block its removal.
+    for command in ["revoke pi3 --ssh", "remove pi3 --ssh"] {
+        rig.run(command).success();
+        assert_eq!(
+            rig.take_steps(),
+            ["pi1 install pi1 --remove pi3", "pi2 install pi2 --remove pi3"]
+        );
+    }
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Steps<'_> {
             return Ok(None);
         }
         warn(&self.rollout.gaps);
-        self.redirect_servers();
+        self.redirect_servers()?;
         let gaps = [self.rollout.gaps.clone(), self.install()?].concat();
         for board in &self.rollout.disabled {
             let name = &board.name;
@@ -85,18 +85,20 @@ impl Steps<'_> {
     }
 
     /// Gives the k3s of each removed board its new key and the remaining members, before those refuse
-    /// the old key.
-    fn redirect_servers(&self) {
+    /// the old key. Afterwards, nothing would tell the board from a revoked card.
+    fn redirect_servers(&self) -> Result<()> {
         for board in &self.rollout.servers {
             let name = &board.name;
             println_lossy!("Pointing any k3s server on {name} at the other members.");
-            if let Err(why) = self.send_folder(board, self.redirect_flags()) {
-                println_escaped!(
-                    "Warning: {why}. If {name} stays a k3s server, upgrade its Bramble to this release, and run: {}",
-                    self.install_line(board, &self.redirect_flags())
-                );
-            }
+            self.send_folder(board, self.redirect_flags()).map_err(|why| {
+                failure(why.to_string()).remedy(format!(
+                    "Correct the cause, and run this command again. If no Kubernetes server stays on {name}, run `bramble \
+                     cluster revoke {name} --ssh{}` first instead",
+                    self.shared_flags()
+                ))
+            })?;
         }
+        Ok(())
     }
 
     /// The flags with which `cluster install` does that.

@@ -26,12 +26,14 @@ impl<'a> Planner<'a> {
         self.card(name).is_some_and(|card| card.is_running)
     }
 
-    /// Whether the survey has found no card of the board `name` with valid keys, and no other
-    /// member hears from it. The survey looks only for the roster's boards, and only with `--ssh`.
+    /// Whether the survey has found no card of the board `name`, and no other member hears from
+    /// it. The survey looks only for the roster's boards, and only with `--ssh`.
     pub(super) fn is_dead(&self, name: &str) -> bool {
         let was_sought = !self.cards.is_empty() && self.roster().get(name).is_some();
         let is_heard = self.members.iter().any(|member| member.name == name && member.is_reachable);
-        was_sought && self.card(name).is_none() && !is_heard
+        let mut cards = self.survey.values().filter_map(Machine::card);
+        let is_found = cards.any(|card| card.name == name && self.rollout.directory.owns(card));
+        was_sought && !is_found && !is_heard
     }
 
     pub(super) fn is_member(&self, name: &str) -> bool {

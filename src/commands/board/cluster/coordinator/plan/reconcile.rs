@@ -34,15 +34,40 @@ impl<'a> Planner<'a> {
         });
         self.members = view.map_or(&[], |card| &card.members);
         let leaving = if let Command::Remove(names) = command { &names[..] } else { &[] };
-        self.merge(&witnesses, leaving);
-        Ok(())
+        let records: Vec<&Record> = witnesses.iter().map(|card| &card.record).collect();
+        let kept = self.merge(&records, leaving);
+        // Those members' cards are trusted again.
+        if self.withdraw_revocations(&kept, &records) { self.reconcile(command) } else { Ok(()) }
     }
 
-    fn merge(&mut self, witnesses: &[&'a Card], leaving: &[String]) {
-        let records: Vec<&Record> = witnesses.iter().map(|card| &card.record).collect();
+    /// Takes back the revocations of a `remove` that has reached no member, because the `kept`
+    /// members need their keys. Returns whether there were any.
+    fn withdraw_revocations(&mut self, kept: &[String], records: &[&Record]) -> bool {
+        let mut has_withdrawn = false;
+        for card in self.survey.values().filter_map(Machine::card) {
+            let directory = &mut self.rollout.directory;
+            let is_refused = records.iter().any(|record| card.is_revoked_by(record));
+            if kept.contains(&card.name)
+                && !directory.vacant.contains(&card.name)
+                && card.is_revoked_by(&directory.record)
+                && !is_refused
+            {
+                directory.record.revoked.0.retain(|key, _| !card.keys.contains(key));
+                self.note(format!(
+                    "The removal of {} is cancelled, and its keys stay valid.",
+                    card.name
+                ));
+                has_withdrawn = true;
+            }
+        }
+        has_withdrawn
+    }
+
+    /// Returns the members that it has put back in the roster.
+    fn merge(&mut self, records: &[&Record], leaving: &[String]) -> Vec<String> {
         let record = &mut self.rollout.directory.record;
         let known_revocations = record.revoked.0.len();
-        let is_outdated = record.merge(&records) || record.revoked.0.len() > known_revocations;
+        let is_outdated = record.merge(records) || record.revoked.0.len() > known_revocations;
         // A card's keys must be revocable even if no list of issued keys has them.
         for card in &self.cards {
             for key in &card.keys {
@@ -51,21 +76,23 @@ impl<'a> Planner<'a> {
         }
         // Without a leader, the member list may be from before a removal.
         let is_current = self.members.iter().any(|member| member.is_leader);
+        let mut kept = Vec::new();
         for name in self
             .members
             .iter()
             .map(|member| &member.name)
             .filter(|name| is_current && !leaving.contains(name))
         {
-            if self.rollout.directory.record.keep_member(name, &records) {
+            if self.rollout.directory.record.keep_member(name, records) {
                 self.note(format!(
                     "{name} is a member of the running cluster, so it stays one of the boards."
                 ));
                 self.rollout.renewed.push(name.clone());
+                kept.push(name.clone());
             }
         }
         if !is_outdated {
-            return;
+            return kept;
         }
         if self.rollout.directory.ca.is_some() {
             self.note("The directory is older than the boards, so it takes their list of boards and their revoked keys.");
@@ -84,5 +111,6 @@ impl<'a> Planner<'a> {
                 directory.vacant.insert(board.name);
             }
         }
+        kept
     }
 }
