@@ -199,6 +199,9 @@ fn check_is_supported(facts: &K3sFacts, state: State) -> Result<()> {
             refusal(&format!("k3s uses {}", external.name()), "migration.md", "Other datastores")
         }
         _ if state == State::NotSwitched && facts.has_separate_wal => refused(state::SEPARATE_WAL),
+        (_, Datastore::Bramble, _) if facts.uses_other_members => {
+            refused("k3s uses the cluster's other members, and this board's member does not run")
+        }
         // Another etcd may have that address, and Bramble's store would then lack the data.
         (_, Datastore::Bramble, _) if !is_known => {
             refused("k3s is set to Bramble's address, but bramble.service is not running")
@@ -373,6 +376,16 @@ mod tests {
 
     fn external() -> Datastore {
         Datastore::External("mysql".into())
+    }
+
+    #[test]
+    fn switch_starts_no_removed_member() {
+        for mut facts in
+            all_facts().into_iter().filter(|facts| facts.datastore == Datastore::Bramble)
+        {
+            facts.uses_other_members = true;
+            assert!(switch(&facts, None, false).is_err(), "{facts:?}");
+        }
     }
 
     #[test]

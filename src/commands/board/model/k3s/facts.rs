@@ -80,6 +80,8 @@ pub struct K3sFacts {
     pub lacks_second_endpoint: bool,
     /// Whether it connects to several, although this board's member could relay it.
     pub has_all_endpoints: bool,
+    /// Whether it connects to other members, while this board's does not run, as after a removal.
+    pub uses_other_members: bool,
     /// Whether the running k3s has its SQLite database open, whatever its settings say now.
     pub serves_sqlite: bool,
     /// Whether Bramble's drop-in turns the leader elections off.
@@ -216,6 +218,7 @@ impl K3sFacts {
             is_misconnected: listeners.iter().all(|url| url.tls != uses_tls) || uses_tls && lacks_certificate,
             lacks_second_endpoint: service.config.initial_cluster.len() > 1 && !has_several && value(ENDPOINT) != OWN_MEMBER,
             has_all_endpoints: service.boards.is_some() && service.found.is_running() && has_several,
+            uses_other_members: service.boards.is_some() && !service.found.is_running() && uses_tls && value(ENDPOINT) != OWN_MEMBER,
             serves_sqlite: k3s.serves_sqlite(),
             has_lost_snapshot_place: etcd.root.exists() && service.has_default_backups() && Snapshots::of(settings).had_own_place,
             has_separate_wal: etcd.db.exists()
@@ -364,6 +367,7 @@ impl K3sFacts {
             is_misconnected: false,
             lacks_second_endpoint: false,
             has_all_endpoints: false,
+            uses_other_members: false,
             serves_sqlite: false,
             stops_elections: false,
             owner_stops_elections: false,

@@ -156,6 +156,9 @@ fn summary(state: State, facts: &K3sFacts) -> String {
         (_, State::DataMissing) => "cannot find its data".into(),
         (_, State::LockedOut) => "does not fit this store".into(),
         (_, State::Disconnected) => "is not connected to this store".into(),
+        (_, State::Switched) if facts.uses_other_members => {
+            "uses the cluster's other members".into()
+        }
         (_, State::Switched) => "uses this store".into(),
         _ => format!("uses {}", facts.datastore.name()),
     }
