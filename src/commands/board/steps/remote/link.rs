@@ -153,6 +153,7 @@ impl AgentLink {
     /// Skips the output of login scripts, and gives sudo its password.
     fn await_greeting(&mut self, privilege: Privilege) -> Result<(), LinkError> {
         let mut last = "there is no connection".to_owned();
+        let mut has_asked = false;
         while let Some(line) = self.read_line() {
             let line = line.trim_start();
             let greeted = line.strip_prefix(GREETING);
@@ -161,15 +162,22 @@ impl AgentLink {
                 Some(OWN_RELEASE) => {}
                 Some(release) => return Err(LinkError::OtherRelease(release.to_owned())),
                 None if privilege == Privilege::Root && line.ends_with(PASSWORD_PROMPT) => {
+                    // sudo says why it asks again.
+                    if has_asked {
+                        println_escaped!("{last}");
+                    }
                     self.send_password().map_err(LinkError::NoAgent)?;
+                    has_asked = true;
                 }
                 None if line.is_empty() => {}
                 None => line.clone_into(&mut last),
             }
         }
-        Err(LinkError::NoAgent(format!(
-            "it needs ssh, sudo, and the package of Bramble {OWN_RELEASE} ({last})"
-        )))
+        Err(LinkError::NoAgent(if has_asked {
+            last
+        } else {
+            format!("it needs ssh, sudo, and the package of Bramble {OWN_RELEASE} ({last})")
+        }))
     }
 
     fn send_password(&mut self) -> Result<(), String> {
