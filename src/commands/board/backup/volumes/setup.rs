@@ -106,7 +106,7 @@ impl VolumeSetup {
                     repository.label()
                 ));
                 if let Err(error) = &self.version {
-                    plan.say(format!("First, {error}."));
+                    plan.say(format!("However, {error}."));
                 }
                 plan.lines.extend(self.lack_of_space(repository));
                 if let Some(earlier) = &self.earlier {

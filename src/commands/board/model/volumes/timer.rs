@@ -90,7 +90,7 @@ pub fn check(report: Option<&VolumeReport>, service: &Service, has_k3s: bool) ->
             let cause = repository
                 .and_then(|_| restic_program::version())
                 .err()
-                .map(|error| format!(" First, {error}."));
+                .map(|error| format!(" Also, {error}."));
             let message = format!(
                 "The volumes have no backup.{} If you save them in another way, run `sudo systemctl mask {UNIT}.timer` instead.",
                 cause.unwrap_or_default()
