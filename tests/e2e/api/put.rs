@@ -105,11 +105,14 @@ fn small_put_dirties_few_pages() {
         let io = std::fs::read_to_string(format!("/proc/{}/io", server.pid())).unwrap();
         io.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap().parse().unwrap()
     };
-    client.call(&put("first", "x".repeat(400)));
-    let before = written();
-    for _ in 0..PUTS {
-        client.call(&put("k", "x".repeat(400)));
-    }
-    let each = (written() - before) / PUTS;
+    // The server's other writes, such as those of its start, may fall into any one batch.
+    let batch = |_| {
+        let before = written();
+        for _ in 0..PUTS {
+            client.call(&put("k", "x".repeat(400)));
+        }
+        (written() - before) / PUTS
+    };
+    let each = (0..5).map(batch).min().unwrap();
     assert!(each <= 16 * 1024, "{each} bytes written per 400-byte put");
 }
