@@ -43,7 +43,8 @@ const SKIPPED: [&str; 9] = [
 ];
 
 /// The files that append flags to a line from elsewhere, each with the command of that line.
-const APPEND_TO: [(&str, &str); 6] = [
+const APPEND_TO: [(&str, &str); 7] = [
+    ("journal/earlier.rs", "restore"),
     ("backup/timeline/read.rs", "restore"),
     ("cluster/agent/mod.rs", "cluster install"),
     ("steps/volumes/fill.rs", "restore"),
