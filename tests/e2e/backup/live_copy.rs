@@ -19,7 +19,13 @@ fn live_copy_starts_despite_released_segments() {
     // This waits for a checkpoint.
     client.call(&DefragmentRequest {});
     client.call(&put("last", "write"));
-    run(Path::new("cp"), &["-r", text(&from.join("wal")), text(&to)]).success();
+    fs::create_dir(to.join("wal")).unwrap();
+    for entry in fs::read_dir(from.join("wal")).unwrap().map(Result::unwrap) {
+        // The segment that is being preallocated may be renamed at any moment.
+        if entry.path().extension() != Some("tmp".as_ref()) {
+            fs::copy(entry.path(), to.join("wal").join(entry.file_name())).unwrap();
+        }
+    }
     copy.restart();
     assert_eq!(hash(&copy.client()), hash(&client));
 }
