@@ -35,12 +35,11 @@ fn system_restore_is_given_up_for_the_present_store() {
 }
 
 #[test]
-fn system_restore_with_damaged_entries_stays_unfinished_until_it_is_repeated() {
-    let Some(Interrupted { site, line }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
+fn system_restore_with_damaged_entries_stays_unfinished_until_the_status_is_obeyed() {
+    let Some(Interrupted { site, .. }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
     site.ok("for key in restore replacement; do head -c 64 /dev/zero >/var/lib/bramble-journal-1.$key; done");
     assert!(site.unfinished(1).is_some());
-    site.ok(&format!("{} --yes", line.trim_suffix(" --yes")));
-    assert!(site.unfinished(1).is_none());
+    site.obey_status();
     site.ok("! ls /var/lib/bramble-journal-1.*");
 }
 
