@@ -73,12 +73,12 @@ pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
 fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
     let begun = Arguments::read(kind.name());
     let moved_to = empty.and_then(|dirs| fs::read_link(dirs.moved_link()).ok());
-    let (progress, arguments) = match (kind, moved_to, Replacement::read()) {
-        (Kind::Disk, Some(target), _) => {
+    let (progress, arguments) = match (kind, moved_to) {
+        (Kind::Disk, Some(target)) => {
             let line = format!("sudo bramble disk {}", shell_word(&target));
             (Progress::Moved, Arguments::public(line))
         }
-        (Kind::Restore, _, Some(replacement)) => {
+        (Kind::Restore, _) if let Some(replacement) = Replacement::read() => {
             let mut arguments = replacement.arguments;
             // The agreement does not hold for a store that may have had writes since.
             if replacement.yes && empty.is_some() {
@@ -86,7 +86,7 @@ fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
             }
             (Progress::Restoring, arguments)
         }
-        (Kind::Backup, ..) if begun.is_none() && is_on_trial() => {
+        (Kind::Backup, _) if begun.is_none() && is_on_trial() => {
             (Progress::Begun(kind), Arguments::public("sudo bramble backup"))
         }
         _ => (Progress::Begun(kind), begun?),
