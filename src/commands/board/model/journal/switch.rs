@@ -1,8 +1,8 @@
 //! The journal's entry of a `k3s switch` or `k3s leave` that has not finished. k3s's own settings say where
 //! its data is; this record only says what remains to be tidied up, and how to go back.
 //!
-//! It holds the cluster id of
-//! the store that is only a copy, which a rerun may move aside, and the revision of the conversion.
+//! It holds the cluster id of the store that is only a copy, which a rerun may move aside, and the
+//! revision of the conversion.
 
 use std::path::PathBuf;
 

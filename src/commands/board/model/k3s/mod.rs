@@ -20,7 +20,7 @@
 //! installer.rs     the line that installs the recorded k3s
 //! coverage.rs      whether they have everything
 //! snapshots.rs     translates the settings of k3s's etcd snapshots
-//! handover.rs      the same for several servers
+//! handover.rs      the record of an unfinished switch or return of several servers
 //! ```
 //!
 //! # Assumptions about k3s
