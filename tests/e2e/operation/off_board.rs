@@ -71,7 +71,8 @@ fn system_share_with_encrypted_backups_gets_no_second_key() {
     let Some(site) = Start::Switched.boot().and_then(mount_shares) else { return };
     save_key(&site, "wrong", "bramble backup /mnt/nas");
     let assert_offers_no_key = |command: &str| {
-        let screen = site.run(&format!("yes | script -qec '{command}' /dev/null")).text();
+        let screen =
+            site.run(&format!("{{ echo y; echo y; }} | script -qec '{command}' /dev/null")).text();
         let is_refused = screen.contains("already has encrypted") && !screen.contains("AGE-SECRET");
         assert!(is_refused, "{command}: {screen}");
     };

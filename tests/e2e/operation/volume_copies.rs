@@ -468,7 +468,7 @@ fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
     output.failure(1, "not everything is back");
     assert!(output.text().contains("--volumes pvc-1_shop_data` there"), "{}", output.text());
     assert_eq!(existing(), [false; 3]);
-    site.ok("yes | script -qec 'bramble undo -n shop' /dev/null");
+    site.ok("{ echo y; echo y; } | script -qec 'bramble undo -n shop' /dev/null");
     assert_eq!(existing(), [true; 3]);
 
     // The member's name is that of the volume's node, but this k3s has another.
