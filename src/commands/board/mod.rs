@@ -28,6 +28,7 @@
 //!    must find its next step from the files, the service and the member list, wherever a run ends.
 //! 7. List each file that it writes in `machine/paths.rs`. Write each recommended command as a string
 //!    literal, which a test gives to the real parser.
+//! 8. If it changes a single board, add it to the cases and the events of `tests/board-sim`.
 //!
 //! # Where each command decides
 //!

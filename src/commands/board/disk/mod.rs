@@ -106,7 +106,11 @@ impl DiskArgs {
             describe(&present)
         );
         println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
-        let step = self.decide(&present, &disk)?;
+        let entry = Arguments { is_move: true, ..Arguments::public(self.command()) };
+        let was_moving = Arguments::read(Kind::Disk.name()).as_ref() == Some(&entry);
+        let decide = |present: &Store| self.decide(present, &disk, was_moving);
+        let step = decide(&present)?;
+        operation.amend(Arguments { is_move: step == DiskAction::Move, ..entry });
         let card = match step {
             DiskAction::Adopt | DiskAction::AdoptInstead => {
                 Some(plan_card(board, &DataDir::at(&place.found), &disk)?)
@@ -133,7 +137,7 @@ impl DiskArgs {
         plan.lines.extend(place.warnings(board)?);
         let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
         let run = |phase| card.iter().try_for_each(|card| card.run(phase, board, agreement));
-        self.switch(service, &place, step, &disk, &run)?;
+        switch(service, &place, step, &disk, &decide, &run)?;
         let is_serving = match step {
             DiskAction::Move => service.start().map(|()| true)?,
             DiskAction::Adopt | DiskAction::AdoptInstead => start(service, &disk)?,
@@ -152,9 +156,9 @@ impl DiskArgs {
         Ok(())
     }
 
-    fn decide(&self, present: &Store, disk: &Store) -> Result<DiskAction> {
+    fn decide(&self, present: &Store, disk: &Store, was_moving: bool) -> Result<DiskAction> {
         let command = self.command();
-        plan::decide(present, disk, self.keep).map_err(|refusal| match refusal {
+        plan::decide(present, disk, self.keep, was_moving).map_err(|refusal| match refusal {
             Refusal::BothHoldData => failure("both stores have been used").remedy(format!(
                 "Choose one, and the other is moved aside: `{command} --keep disk` or `{command} --keep present`"
             )),
@@ -172,34 +176,36 @@ impl DiskArgs {
             }
         })
     }
+}
 
-    fn switch(
-        &self,
-        service: &Service,
-        place: &StoreDir,
-        step: DiskAction,
-        disk: &Store,
-        run: &dyn Fn(Phase) -> Result<()>,
-    ) -> Result<()> {
-        service.stop()?;
-        let prepare = || {
-            let (present, lock) = lock_store(&service.config.data_dir, None)?;
-            // Clients could write until the stop.
-            if self.decide(&present, disk)? != step {
-                return Err(failure("the present store has changed meanwhile")
-                    .remedy("Run this command again"));
-            }
-            steps::fill(place, step, &service.config.dirs(), &present, disk)?;
-            Ok((present, lock))
-        };
-        let (present, _lock) = prepare().map_err(|error| {
-            service.undo_stop();
-            error.outcome("The service keeps its present store")
-        })?;
-        run(Phase::Files)?;
-        run(Phase::Store)?;
-        steps::commit(place, service, &present)
-    }
+/// Stops the service, and gives it the store of `step`, unless `decide` then chooses another.
+fn switch(
+    service: &Service,
+    place: &StoreDir,
+    step: DiskAction,
+    disk: &Store,
+    decide: &dyn Fn(&Store) -> Result<DiskAction>,
+    run: &dyn Fn(Phase) -> Result<()>,
+) -> Result<()> {
+    service.stop()?;
+    let prepare = || {
+        let (present, lock) = lock_store(&service.config.data_dir, None)?;
+        // Clients could write until the stop.
+        if decide(&present)? != step {
+            return Err(
+                failure("the present store has changed meanwhile").remedy("Run this command again")
+            );
+        }
+        steps::fill(place, step, &service.config.dirs(), &present, disk)?;
+        Ok((present, lock))
+    };
+    let (present, _lock) = prepare().map_err(|error| {
+        service.undo_stop();
+        error.outcome("The service keeps its present store")
+    })?;
+    run(Phase::Files)?;
+    run(Phase::Store)?;
+    steps::commit(place, service, &present)
 }
 
 /// Serves from the data directory that the service already has.

@@ -54,8 +54,16 @@ pub enum Refusal {
     PresentIsMember,
 }
 
-/// Chooses between the `present` store and the one on the `disk`.
-pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<DiskAction, Refusal> {
+/// Chooses between the `present` store and the one on the `disk`. `was_moving` says that an
+/// interrupted run has decided to copy the first to that disk.
+pub fn decide(
+    present: &Store,
+    disk: &Store,
+    keep: Option<Keep>,
+    was_moving: bool,
+) -> Result<DiskAction, Refusal> {
+    let is_outdated_copy =
+        was_moving && disk.intact().is_some_and(|copy| is_continued_by(copy, present));
     let keep = match keep {
         Some(keep) => keep,
         None if matches!(present, Store::Missing) => match disk {
@@ -63,9 +71,11 @@ pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<DiskA
             _ if holds_data(disk) => Keep::Disk,
             _ => return Err(Refusal::WouldServeEmpty),
         },
-        // An interrupted move leaves a copy. Copying again does not rely on their being equal.
-        None if !holds_data(disk) || is_copy(present, disk) => Keep::Present,
+        // An interrupted move leaves a copy, which the present store outgrows after a reboot.
+        None if !holds_data(disk) || is_copy(present, disk) || is_outdated_copy => Keep::Present,
         None if !holds_data(present) => Keep::Disk,
+        // A power cut raises the revision of a new card's store.
+        None if has_no_contents(present) && !has_no_contents(disk) => Keep::Disk,
         None => return Err(Refusal::BothHoldData),
     };
     match (keep, present, disk) {
@@ -102,6 +112,10 @@ pub fn is_copy(one: &Store, other: &Store) -> bool {
     holds_data(one) == holds_data(other) && state(one).is_some() && state(one) == state(other)
 }
 
+fn has_no_contents(store: &Store) -> bool {
+    store.intact().is_some_and(|store| !store.has_contents())
+}
+
 fn is_continued_by(store: &Summary, other: &Store) -> bool {
     other.intact().is_some_and(|other| {
         other.member_id == store.member_id && other.last_index >= store.last_index
@@ -133,6 +147,12 @@ mod tests {
             "missing" => Store::Missing,
             "unfinished" => Store::Unfinished,
             "unused" => intact(0, 1),
+            "cut" => Store::Intact(Summary {
+                usage: Some(Usage::OnlyRevisions),
+                revision: 1_000_001,
+                members: vec![Member::default()],
+                ..Summary::default()
+            }),
             "used" => intact(1002, 1),
             "other" => intact(402, 1),
             "member" => intact(2000, 3),
@@ -147,6 +167,8 @@ mod tests {
             ("used", "missing", None, Ok(DiskAction::Move)),
             ("used", "used", None, Ok(DiskAction::Move)),
             ("unused", "used", None, Ok(DiskAction::Adopt)),
+            ("cut", "used", None, Ok(DiskAction::AdoptInstead)),
+            ("used", "cut", None, Err(Refusal::BothHoldData)),
             ("unused", "damaged", None, Ok(DiskAction::Adopt)),
             ("missing", "member", None, Ok(DiskAction::Adopt)),
             ("missing", "missing", None, Ok(DiskAction::AwaitRestore)),
@@ -163,7 +185,7 @@ mod tests {
             ("member", "later member", Some(Keep::Disk), Ok(DiskAction::AdoptInstead)),
         ] {
             assert_eq!(
-                decide(&store(present), &store(disk), keep),
+                decide(&store(present), &store(disk), keep, false),
                 expected,
                 "{present}, {disk}, {keep:?}"
             );
@@ -171,11 +193,19 @@ mod tests {
     }
 
     #[test]
+    fn only_an_interrupted_move_replaces_an_older_copy() {
+        let (older, newer) = (store("other"), store("used"));
+        assert_eq!(decide(&newer, &older, None, true), Ok(DiskAction::Move));
+        assert_eq!(decide(&newer, &older, None, false), Err(Refusal::BothHoldData));
+        assert_eq!(decide(&older, &newer, None, true), Err(Refusal::BothHoldData));
+    }
+
+    #[test]
     fn no_data_is_given_up_unasked() {
         for (present, disk) in
             KINDS.into_iter().flat_map(|present| KINDS.map(|disk| (present, disk)))
         {
-            let given_up = match decide(&store(present), &store(disk), None) {
+            let given_up = match decide(&store(present), &store(disk), None, false) {
                 Ok(DiskAction::Move) if present != disk => vec![disk],
                 Ok(DiskAction::Adopt | DiskAction::AdoptInstead) => vec![present],
                 Ok(DiskAction::AwaitRestore) => vec![present, disk],

@@ -54,7 +54,7 @@ pub struct Operation {
     pub is_resumed: bool,
     kind: Kind,
     /// The command's entry in the journal, if it has one.
-    arguments: Option<Arguments>,
+    arguments: RefCell<Option<Arguments>>,
     /// Whether a plan has been agreed to or, in a dry run, printed.
     has_begun: Cell<bool>,
     /// The parts of its job that the command could not do.
@@ -91,7 +91,7 @@ pub fn run<T>(
         consent: invocation.consent,
         is_resumed: Arguments::read(kind.name()).is_some(),
         kind,
-        arguments,
+        arguments: RefCell::new(arguments),
         has_begun: Cell::new(false),
         undone: RefCell::default(),
     };
@@ -111,7 +111,7 @@ pub fn run<T>(
     let publish = pending::prepare_publishing(&board);
     // After a failure, the error names the next step, so the command's own entry ends too.
     let completed = if result.is_ok() && has_begun { kind.completes() } else { &[] };
-    let closed = pending::close(operation.arguments.is_some().then_some(kind), completed);
+    let closed = pending::close(operation.arguments.borrow().is_some().then_some(kind), completed);
     publish();
     closed.and(result).and_then(|value| CommandError::all(operation.undone.take()).map(|()| value))
 }
@@ -120,6 +120,11 @@ impl Operation {
     /// Whether the command has already left a part of its job undone.
     pub fn has_undone(&self) -> bool {
         !self.undone.borrow().is_empty()
+    }
+
+    /// Replaces the entry that [`Operation::agree`] saves, to add what the command has decided.
+    pub fn amend(&self, arguments: Arguments) {
+        self.arguments.replace(Some(arguments));
     }
 
     /// Prints `plan`, and asks its question. Returns `None` for a dry run.
@@ -138,7 +143,7 @@ impl Operation {
             if self.has_begun.get() { error.outcome("The steps above were taken") } else { error }
         })?;
         self.has_begun.set(true);
-        if let Some(arguments) = &self.arguments {
+        if let Some(arguments) = &*self.arguments.borrow() {
             // A full card must not keep the owner from moving the store or its backups off it.
             _ = arguments.save(self.kind.name());
         }

@@ -31,6 +31,7 @@ pub fn arguments(mistake: &Mistake, view: &View) -> Arguments {
         is_private: !view.identity_files.is_empty()
             || view.backup.as_deref().is_some_and(Destination::is_url),
         since: (!mistake.wants_last_values).then_some(mistake.intact_at),
+        ..Arguments::default()
     }
 }
 

@@ -59,6 +59,7 @@ fn parse(line: &str) -> Arguments {
         line: line.to_owned(),
         is_private: words.iter().any(|word| word == "--identity" || Destination::is_url(word)),
         since: since.and_then(|revision| revision.parse().ok()),
+        is_move: false,
     }
 }
 
@@ -75,7 +76,10 @@ mod tests {
             ("sudo bramble backup 's3://backups/home?region=eu'", true, None),
             ("sudo bramble backup 's3://backups/ho", true, None),
         ] {
-            assert_eq!(parse(line), Arguments { line: line.into(), is_private, since });
+            assert_eq!(
+                parse(line),
+                Arguments { line: line.into(), is_private, since, is_move: false }
+            );
         }
     }
 }

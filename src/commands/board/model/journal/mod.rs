@@ -65,6 +65,9 @@ pub struct Arguments {
     /// The revision to which an undo goes back, if it names one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<i64>,
+    /// Whether `disk` has decided to copy the present store.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_move: bool,
 }
 
 /// A restore that has begun to replace the store.
