@@ -40,6 +40,22 @@ fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
 }
 
 #[test]
+fn system_restore_of_a_disk_names_its_later_backups() {
+    let Some(board) = Board::boot() else { return };
+    // The backups' names have whole seconds.
+    board.ok("bramble put a 1; bramble backup /mnt/usb; sleep 1; bramble put b 1; bramble backup /mnt/usb/other");
+    board.ok("systemctl stop bramble; rm -r /var/lib/bramble/member");
+    board.run("bramble restore /mnt/usb --yes").failure(1, "`sudo bramble restore /mnt/usb/other`");
+    board.prints("bramble restore /mnt/usb/bramble --dry-run", &["Restoring: /mnt/usb/bramble/"]);
+    board.ok("bramble restore /mnt/usb/other --yes");
+    assert_eq!(board.keys(), "a b");
+    board.prints(
+        "sleep 1; bramble backup /mnt/usb; bramble restore /mnt/usb --yes",
+        &["Nothing to restore"],
+    );
+}
+
+#[test]
 fn system_restore_never_repeats_a_revision_and_can_be_undone() {
     let Some(board) = Board::boot() else { return };
     board.ok("bramble put a 1; bramble snapshot save a.db; bramble put b 1");

@@ -58,7 +58,8 @@ fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
     run_until_hung(searches, SEARCH_TIMEOUT).flat_map(io::Result::unwrap_or_default).collect()
 }
 
-fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
+/// The backups near the top of one directory, with their directories.
+pub fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
     let entries = fs::read_dir(top)
         .into_iter()
         .flatten()
