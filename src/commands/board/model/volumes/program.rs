@@ -17,8 +17,9 @@ pub fn is_installed() -> bool {
 
 /// Fails if the program is missing or too old.
 pub fn version() -> Result<(u32, u32)> {
-    let text = program::output(Command::new("restic").arg("version"))
-        .map_err(|_| failure("restic is missing").hint(format!("run `{INSTALL}`")))?;
+    let text = program::output(Command::new("restic").arg("version")).map_err(|_| {
+        failure("restic is missing, or does not run").hint(format!("run `{INSTALL}`"))
+    })?;
     let mut numbers = text.split([' ', '.']).filter_map(|word| word.parse().ok());
     let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
     if version < OLDEST {
