@@ -1,4 +1,5 @@
-//! `bramble restore`, `backup` and `disk`, killed at every step and run again.
+//! `bramble restore`, killed at every step and run again: its salvage, its revision and its files.
+//! `tests/board-sim` kills the other commands.
 
 use super::{Board, TOKEN};
 
@@ -92,40 +93,4 @@ fn system_restore_that_keeps_failing_bumps_once() {
     }
     board.ok("mount -o remount,size=200m /var/lib/bramble; bramble restore a.db --yes");
     assert!((20_000_000..40_000_000).contains(&board.revision()));
-}
-
-#[test]
-fn system_slow_killed_backup_keeps_working_settings() {
-    let Some(board) = Board::boot() else { return };
-    board.ok("bramble put a 1");
-    let prepare = || _ = board.ok("bramble backup /mnt/usb/old");
-    kill_at_every_step(&board, "bramble backup /mnt/usb/new", prepare, || {
-        board.prints("bramble backup", &["/mnt/usb/"]);
-        board.prints("bramble backup /mnt/usb/new", &["now go to /mnt/usb/new"]);
-        assert!(board.reboot());
-        board.prints("bramble backup", &["/mnt/usb/new/"]);
-    });
-}
-
-#[test]
-fn system_slow_killed_move_loses_no_write() {
-    let Some(board) = Board::boot() else { return };
-    board.ok("bramble put a 1");
-    let put_back = save_card(&board);
-    let prepare = || {
-        put_back();
-        board.ok("rm -rf /mnt/usb/* /etc/bramble-* /etc/systemd/system/*; systemctl daemon-reload");
-    };
-    let command = "bramble disk /mnt/usb --yes";
-    kill_at_every_step(&board, command, prepare, || {
-        let expected = board.reboot().then(|| board.ok("bramble put b 1")).map_or("a", |_| "a b");
-        let rerun = board.run(command);
-        // That write has outdated a finished copy.
-        if rerun.code != Some(0) {
-            rerun.failure(1, "--keep present");
-            board.ok(&format!("{command} --keep present"));
-        }
-        assert_eq!(board.keys(), expected);
-        board.ok("test -d /mnt/usb/bramble-store/member; test ! -e /var/lib/bramble/member");
-    });
 }
