@@ -72,7 +72,7 @@ release-check-system: release-prerequisites dist test-system-slow
 	$(MAKE) test-costs test-kubeadm AT=$(STATIC) VOLUMES_SCENARIO=provisioner
 release-check-lab release-check-new-card: release-check-%: release-prerequisites dist
 	$(MAKE) soak-$* AT=$(STATIC) LAB_DIR=$(TARGET_DIR)/lab/$*
-# `etcd` begins with `from-etcd`, and CI runs `servers-etcd37`, which needs no Kubernetes. CI runs `manual` with an older Kubernetes.
+# `etcd` begins with `from-etcd`, and CI runs `servers-etcd37`, which needs no Kubernetes.
 release-check-switch: export EXCEPT = from-etcd servers-etcd37
 # This stage is the part of `switch` that runs pages of the manual, and `bramble undo`.
 release-check-manual: SCENARIOS = manual undo undo-kills quick-start checklist

@@ -51,6 +51,12 @@ static-dev: toolchain
 arm64-dev: toolchain
 	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
 
+BOARD_SIM = $(TARGET_DIR)/debug/board-sim $(or $(AT),$(TARGET_DIR)/debug/bramble-under-test)
+board-sim: toolchain
+	$(CARGO) build --locked --workspace --profile test --bin board-sim --bin bramble-under-test --examples
+test-board-sim: board-sim ## Run one board through random commands, kills and accidents; needs root
+	$(BOARD_SIM) seeds 1 12
+
 test-upgrade: last-release ## Upgrade a cluster from the last release, and repair members of a mixed one
 	RELEASED_BIN=$(RELEASED_BIN) $(LIMITED_TEST) --test tests -- --ignored --test-threads=2 e2e::cluster::upgrade::
 
@@ -59,14 +65,14 @@ BOARD_SUITE = ARMV7_BIN=$(TARGET_DIR)/$(ARMV7_TARGET)/release/bramble ARMV6_BIN=
 test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
 	$(BOARD_SUITE) bookworm-small
 
-# CI has no time to build the real provisioner, so the release check adds that.
+# The real provisioner takes minutes to build, so only the release check has it.
 VOLUMES_SCENARIO = volumes
 test-kubeadm: $(if $(AT),,static-dev) ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
 	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo $(VOLUMES_SCENARIO) snapshot power-cut
 
 test-lab: TASKS = quick-start upgrade grow read-only-card
-test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, and grow it to a cluster over ssh; needs root
-	$(MAKE) --no-print-directory soak-lab AT=$(or $(AT),$(STATIC_DEV)) TASKS="$(TASKS)"
+test-lab: $(if $(AT),,switch-package) ## Upgrade a board under real systemd, and grow it to a cluster over ssh; needs root
+	$(MAKE) --no-print-directory soak-lab AT=$(or $(AT),$(TARGET_DIR)/switch/bramble) TASKS="$(TASKS)"
 
 SWITCH_SUITE = tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
 # These scenarios need neither kine nor an older etcd, which take minutes to build.
@@ -81,7 +87,7 @@ test-manual: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Run the cod
 # Long suites, by their gate. `make release-check` runs these whole,
 RELEASE_SUITES := clients guards lab new-card switch kube health tls registry cross podman
 # makes a short run of these, with the settings below,
-SHORT_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup ageing volumes
+SHORT_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup ageing volumes board-sim
 # and runs some scenarios of these.
 PARTLY_GATED_SUITES := kubeadm board
 SUITES := $(RELEASE_SUITES) $(SHORT_SUITES) $(PARTLY_GATED_SUITES)
@@ -100,6 +106,7 @@ short-limits: SHORT = SKIP="::disk:: ::sizes::"
 short-kube-load: SHORT = MINUTES=2
 short-setup: SHORT = KILL_POINTS=
 short-ageing: SHORT = N=500000
+short-board-sim: SHORT = SEEDS=50 KILLS=power
 short-volumes: SHORT = N=5
 $(addprefix short-,$(SHORT_SUITES)): short-%:
 	$(MAKE) --no-print-directory soak-$* $(SHORT)
@@ -154,6 +161,9 @@ soak-setup: toolchain oracle
 	$(SOAK) e2e::cluster::setup:: $(KILL_POINTS)
 soak-volumes: toolchain oracle
 	N=$(or $(N),50) $(SOAK) e2e::operation::volume_rounds::
+soak-board-sim: board-sim
+	$(BOARD_SIM) kills $(KILLS)
+	$(BOARD_SIM) seeds $(SEED) $(or $(SEEDS),2000)
 soak-health: toolchain oracle
 	$(SOAK) e2e::health::
 soak-tls: toolchain oracle

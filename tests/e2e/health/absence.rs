@@ -86,7 +86,7 @@ fn system_full_member_turns_clients_away_only_while_the_others_have_space() {
 }
 
 #[test]
-fn system_stalled_leader_serves_until_its_lead_is_used_up() {
+fn system_slow_stalled_leader_serves_until_its_lead_is_used_up() {
     let mut cluster = on_cards([None, None, Some(128)], &["--memory-limit=64M"]);
     cluster.move_leader(2);
     cluster.call_with_retry(2, &put("other", ""));
@@ -111,7 +111,7 @@ fn system_stalled_leader_serves_until_its_lead_is_used_up() {
 }
 
 #[test]
-fn system_follower_with_a_small_card_recovers_once_the_data_fits() {
+fn system_slow_follower_with_a_small_card_recovers_once_the_data_fits() {
     let mut cluster = on_cards([None, None, Some(128)], &["--auto-defrag"]);
     cluster.move_leader(0);
     if !cluster.stall_disk(2, Duration::ZERO) {

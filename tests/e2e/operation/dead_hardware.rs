@@ -7,7 +7,7 @@ use super::start::Start;
 use super::table::{MOVE_WITHOUT_STORE, RECOVER, RESTORE};
 
 #[test]
-fn system_drained_server_recovers_without_its_majority() {
+fn system_slow_drained_server_recovers_without_its_majority() {
     let Some(mut site) = Start::Cluster.boot() else { return };
     site.on_all("bramble k3s step pause");
     site.refuses("bramble cluster remove pi2 --ssh --yes", 1, UNFINISHED);

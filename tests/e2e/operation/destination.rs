@@ -37,7 +37,7 @@ fn problems(site: &Site) -> Vec<String> {
 }
 
 #[test]
-fn system_healthy_backups_survive_a_reboot_and_are_private() {
+fn system_slow_healthy_backups_survive_a_reboot_and_are_private() {
     // These boards run the service as root.
     const PRIVATE: &str = "-o umask=077";
     const NTFS: &str = "mkntfs -qFf image";

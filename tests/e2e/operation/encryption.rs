@@ -84,7 +84,7 @@ fn system_member_with_plain_backups_is_named_until_it_encrypts() {
 }
 
 #[test]
-fn system_new_card_waits_for_the_identity_instead_of_taking_older_settings() {
+fn system_slow_new_card_waits_for_the_identity_instead_of_taking_older_settings() {
     let Some(site) = Start::Cluster.boot() else { return };
     site.on_all("bramble backup /mnt/usb --yes");
     for number in [1, 2] {
@@ -110,7 +110,7 @@ fn system_new_card_waits_for_the_identity_instead_of_taking_older_settings() {
 }
 
 #[test]
-fn system_new_card_does_not_return_to_a_replaced_key() {
+fn system_slow_new_card_does_not_return_to_a_replaced_key() {
     let Some(site) = Site::boot_with(THREE_BOARDS) else { return };
     set_up_servers(&site, THREE_BOARDS);
     site.on_all(&format!("bramble backup /mnt/usb --recipient {LOST_KEY} --yes"));

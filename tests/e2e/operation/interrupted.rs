@@ -144,7 +144,7 @@ fn system_slow_backup_on_trial() {
 }
 
 #[test]
-fn system_restore_without_store() {
+fn system_slow_restore_without_store() {
     check(&table::RESTORE_WITHOUT_STORE);
 }
 
@@ -164,7 +164,7 @@ fn system_slow_move_without_store() {
 }
 
 #[test]
-fn system_switch_converted() {
+fn system_slow_switch_converted() {
     check(&table::SWITCH_CONVERTED);
 }
 

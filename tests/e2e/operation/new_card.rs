@@ -136,7 +136,7 @@ fn system_rewind_to_a_time_that_the_clock_has_passed_twice_names_the_revisions()
 
 /// The second new card also needs the writes that the first has saved under its own name.
 #[test]
-fn system_encrypted_backups_resume_under_another_name_and_user() {
+fn system_slow_encrypted_backups_resume_under_another_name_and_user() {
     const RESTORE: &str = "bramble restore /mnt/usb --identity key.txt";
     let Some(mut site) = Start::Switched.boot() else { return };
     let identity = fixtures::path("age-identity.txt");

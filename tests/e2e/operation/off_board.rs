@@ -125,7 +125,7 @@ fn system_fuse_mount_is_not_said_to_hold_the_backups_off_the_board() {
 }
 
 #[test]
-fn system_share_that_stops_responding_is_named_or_left_alone() {
+fn system_slow_share_that_stops_responding_is_named_or_left_alone() {
     const FAILING: [&str; 6] = [
         "snapshot list",
         "snapshot list /mnt/nas",
@@ -223,7 +223,7 @@ fn system_switch_on_a_terminal_creates_a_key() {
 }
 
 #[test]
-fn system_switch_of_several_servers_creates_one_key() {
+fn system_slow_switch_of_several_servers_creates_one_key() {
     let Some(site) = Start::Etcd.boot().and_then(mount_shares) else { return };
     site.on_all("echo etcd-snapshot-dir: /mnt/nas >/etc/rancher/k3s/config.yaml");
     save_key(&site, "y", &SWITCH_ALL.replace(" --yes", ""));

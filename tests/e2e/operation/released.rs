@@ -112,7 +112,7 @@ fn check_description(fixture: &str) {
 }
 
 #[test]
-fn system_unfinished_commands_block_others_and_continue() {
+fn system_slow_unfinished_commands_block_others_and_continue() {
     check_killed(&KILLED);
 }
 

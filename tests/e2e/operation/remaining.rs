@@ -22,7 +22,7 @@ fn restarts_k3s(site: &Site, number: u8, script: &str) -> bool {
 }
 
 #[test]
-fn system_restore_restarts_k3s_unless_that_is_stopped() {
+fn system_slow_restore_restarts_k3s_unless_that_is_stopped() {
     let Some(site) = Start::BackedUp.boot() else { return };
     assert!(restarts_k3s(&site, 1, "bramble restore saved.db"));
     site.ok("echo 'restart --no-block k3s' >/run/interrupt-at");
@@ -45,7 +45,7 @@ fn system_recover_and_rejoin_restart_k3s() {
 }
 
 #[test]
-fn system_status_warns_of_backups_that_have_not_resumed() {
+fn system_slow_status_warns_of_backups_that_have_not_resumed() {
     const ENDED: &str = "off-board-backups-ended";
     let Some(site) = Start::NewCard.boot() else { return };
     site.ok("cp $(ls /mnt/usb/bramble/*.gz | tail -n 1) copy.db.gz");
@@ -91,7 +91,7 @@ fn system_token_that_is_not_passed_on_fails_the_command() {
 }
 
 #[test]
-fn system_removal_is_reported_in_ten_lines() {
+fn system_slow_removal_is_reported_in_ten_lines() {
     let Some(site) = Site::boot_with(THREE_BOARDS) else { return };
     set_up_servers(&site, THREE_BOARDS);
     let output = site.ok("bramble cluster remove pi3 --ssh 2>&1");
@@ -99,7 +99,7 @@ fn system_removal_is_reported_in_ten_lines() {
 }
 
 #[test]
-fn system_removed_board_keeps_access_only_for_a_running_server() {
+fn system_slow_removed_board_keeps_access_only_for_a_running_server() {
     let Some(site) = Site::boot_with(THREE_BOARDS) else { return };
     set_up_servers(&site, THREE_BOARDS);
     let can_read = |number: u8, dir: &str| {

@@ -5,7 +5,7 @@ use super::start::{Start, install_on_etcd};
 use super::table::{LEAVE_ALL, SWITCH_ALL};
 
 #[test]
-fn system_write_to_etcd_during_the_hold_is_kept() {
+fn system_slow_write_to_etcd_during_the_hold_is_kept() {
     let Some(mut site) = Start::Etcd.boot() else { return };
     site.on_all("bramble k3s step prepare pi?");
     site.on_all("bramble k3s step hold");
@@ -40,7 +40,7 @@ fn system_write_to_bramble_during_the_hold_is_kept() {
 
 /// Only the stopped store shows a deletion.
 #[test]
-fn system_deletion_during_the_hold_is_not_reverted() {
+fn system_slow_deletion_during_the_hold_is_not_reverted() {
     let Some(site) = installed() else { return };
     site.ok("bramble del /registry/pods/0");
     site.run_on(2, "bramble k3s step revert").failure(1, "may lack writes");
@@ -49,14 +49,14 @@ fn system_deletion_during_the_hold_is_not_reverted() {
 }
 
 #[test]
-fn system_unused_cluster_is_reverted() {
+fn system_slow_unused_cluster_is_reverted() {
     let Some(site) = installed() else { return };
     site.prints(LEAVE_ALL, &["Putting the old etcd back"]);
     site.assert_has_reached("etcd");
 }
 
 #[test]
-fn system_leave_cleans_up_after_uninstalled_servers() {
+fn system_slow_leave_cleans_up_after_uninstalled_servers() {
     let Some(site) = Start::Etcd.boot() else { return };
     site.ok(SWITCH_ALL);
     site.on_all("./k3s uninstall");
@@ -93,7 +93,7 @@ fn system_leave_refuses_a_flag_that_names_a_dead_server() {
 
 /// k3s would list Bramble's files as its own snapshots.
 #[test]
-fn system_leave_names_the_backups_among_the_snapshots() {
+fn system_slow_leave_names_the_backups_among_the_snapshots() {
     let Some(site) = Start::Etcd.boot() else { return };
     site.on_all("echo etcd-snapshot-dir: /mnt/usb >/etc/rancher/k3s/config.yaml");
     site.ok(SWITCH_ALL);
@@ -101,7 +101,7 @@ fn system_leave_names_the_backups_among_the_snapshots() {
 }
 
 #[test]
-fn system_directory_is_accepted_after_a_replacement() {
+fn system_slow_directory_is_accepted_after_a_replacement() {
     let Some(site) = Start::Etcd.boot() else { return };
     site.boards.sh("bramble cluster replace pi1 --yes; cp -a bramble-cluster copy").success();
     site.boards.sh(&format!("bramble cluster init {BOARDS} --out copy")).success();

@@ -7,7 +7,7 @@ use super::table::{
 };
 
 #[test]
-fn system_finished_restore_resumes_the_backups() {
+fn system_slow_finished_restore_resumes_the_backups() {
     let Some(Interrupted { site, .. }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
     site.obey_status();
     site.prints("bramble backup", &["/mnt/usb/"]);

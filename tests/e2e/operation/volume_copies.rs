@@ -351,7 +351,7 @@ impl Drop for Cgroup {
 }
 
 #[test]
-fn system_busy_volume_is_saved_frozen_or_named_as_in_use() {
+fn system_slow_busy_volume_is_saved_frozen_or_named_as_in_use() {
     // It is dropped after the boards, whose end empties it.
     let Some(cgroup) = Cgroup::create() else { return };
     let Some(site) = boot_claimed() else { return };
@@ -394,7 +394,7 @@ fn system_busy_volume_is_saved_frozen_or_named_as_in_use() {
 }
 
 #[test]
-fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
+fn system_slow_undo_fills_a_volume_first_or_holds_its_workload_back() {
     const UNDO: &str = "bramble undo -n shop --yes";
     const WORKLOAD: &str = "/registry/deployments/shop/web";
     const CLAIM: &str = "/registry/persistentvolumeclaims/shop/data";

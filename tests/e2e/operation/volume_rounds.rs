@@ -545,7 +545,7 @@ fn run(random: Random, rounds: usize) {
 }
 
 #[test]
-fn system_volumes_survive_random_events() {
+fn system_slow_volumes_survive_random_events() {
     run(Random::from_seed(1), 2);
 }
 

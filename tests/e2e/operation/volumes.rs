@@ -83,7 +83,7 @@ fn assert_files_return(site: &Site) {
 }
 
 #[test]
-fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
+fn system_slow_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
     let Some(site) = boot() else { return };
     site.refuses(RESTORE, 1, "restore the store first");
     site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
@@ -128,7 +128,7 @@ fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
 
 /// `backup DIR` starts the job, and the status of a new card names `restore --volumes` next.
 #[test]
-fn system_volumes_job_and_a_restore_can_run_at_the_same_time() {
+fn system_slow_volumes_job_and_a_restore_can_run_at_the_same_time() {
     const LOCK: &str = "/run/bramble-files.lock";
     let Some(site) = boot() else { return };
     site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
@@ -179,7 +179,7 @@ fn system_only_root_sees_the_names_of_volumes_and_the_destination() {
 }
 
 #[test]
-fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
+fn system_slow_job_spares_its_repository_the_stores_space_and_its_secrets() {
     let Some(site) = boot() else { return };
     site.ok("echo default-local-storage-path: /mnt/usb >/etc/rancher/k3s/config.yaml; install -D k3s /mnt/usb/pvc/photo");
     site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
@@ -211,7 +211,7 @@ fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
 }
 
 #[test]
-fn system_volumes_return_from_the_backup_disk_or_a_named_repository() {
+fn system_slow_volumes_return_from_the_backup_disk_or_a_named_repository() {
     let Some(site) = boot() else { return };
     site.run(RUN).failure(1, "go to no disk");
     wrap_restic(&site, "echo restic 0.13.1 compiled with go1.18");
@@ -308,7 +308,7 @@ fn system_missing_disk_is_one_warning_and_counts_no_copy() {
 }
 
 #[test]
-fn system_interrupted_restore_goes_on_with_the_volumes() {
+fn system_slow_interrupted_restore_goes_on_with_the_volumes() {
     let Some(site) = boot() else { return };
     site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
     wipe_card(&site, 1);
@@ -331,7 +331,7 @@ fn system_new_board_of_a_cluster_gets_the_timer() {
 }
 
 #[test]
-fn system_volume_counts_only_while_a_backup_leads_to_its_copy() {
+fn system_slow_volume_counts_only_while_a_backup_leads_to_its_copy() {
     let Some(site) = boot() else { return };
     site.prints(&format!("bramble backup /mnt/usb; {RUN}; bramble status"), &["1 of 1 saved"]);
     let reason = "no backup off the card opens the repository";
@@ -349,7 +349,7 @@ fn system_volume_counts_only_while_a_backup_leads_to_its_copy() {
 }
 
 #[test]
-fn system_interrupted_run_counts_no_copy_and_is_repeated_after_a_boot() {
+fn system_slow_interrupted_run_counts_no_copy_and_is_repeated_after_a_boot() {
     const STARTED: &str = "/run/service/volumes-started";
     let Some(site) = boot() else { return };
     site.ok(&format!("bramble backup /mnt/usb; {RUN}; rm {STARTED}"));

@@ -7,7 +7,7 @@ use crate::support::under_test;
 use crate::support::volume::Volume;
 
 #[test]
-fn system_members_return_the_space_of_a_burst_in_turn() {
+fn system_slow_members_return_the_space_of_a_burst_in_turn() {
     if Volume::mount(16 << 20).is_none() {
         return;
     }

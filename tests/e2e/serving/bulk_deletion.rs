@@ -172,7 +172,7 @@ fn stalled_watcher_blocks_no_compaction_and_gets_no_partial_revision() {
 }
 
 #[test]
-fn system_deletion_fits_the_memory_of_its_keys() {
+fn system_slow_deletion_fits_the_memory_of_its_keys() {
     const KEYS: usize = 150_000;
     /// LMDB's dirty pages, and the buffers of the watch.
     const FIXED_BYTES: u64 = 10 << 20;
@@ -195,7 +195,7 @@ fn system_deletion_fits_the_memory_of_its_keys() {
 }
 
 #[test]
-fn system_disk_that_the_store_has_filled_can_be_emptied() {
+fn system_slow_disk_that_the_store_has_filled_can_be_emptied() {
     for lease in [0, LEASE] {
         let Some(volume) = Volume::mount(128 << 20) else { return };
         let mut server = Server::builder().data_dir(volume.path().join("data")).start();

@@ -332,7 +332,7 @@ fn memory_growth(server: &Server, work: impl FnOnce()) -> u64 {
 }
 
 #[test]
-fn system_encrypted_multipart_backup_in_seaweedfs_opens_with_age() {
+fn system_slow_encrypted_multipart_backup_in_seaweedfs_opens_with_age() {
     if Command::new("age").arg("--version").output().is_err() {
         return skipped("the age tool is missing");
     }

@@ -172,7 +172,7 @@ fn system_own_settings_are_kept() {
 }
 
 #[test]
-fn system_install_costs_no_quorum() {
+fn system_slow_install_costs_no_quorum() {
     let Some(mut boards) = Boards::boot(4) else { return };
     // pi1 keeps the ids of the package's store, which a new card's store has too.
     boards.on(1, "bramble put a b").success();

@@ -30,7 +30,7 @@ fn system_recorded_link_is_printed_on_a_new_card() {
 }
 
 #[test]
-fn system_volumes_return_from_the_released_repository() {
+fn system_slow_volumes_return_from_the_released_repository() {
     let Some(site) = Site::boot().filter(has_restic) else { return };
     unpack(&site, 1, VOLUMES);
     site.prints(

@@ -69,7 +69,7 @@ fn system_description_sets_up_a_new_card() {
 }
 
 #[test]
-fn system_unfinished_commands_block_others_and_continue() {
+fn system_slow_unfinished_commands_block_others_and_continue() {
     check_killed(&KILLED);
 }
 
@@ -135,7 +135,7 @@ pub(super) fn check_remaining(fixture: &str) {
 }
 
 #[test]
-fn system_tags_select_the_good_copy_of_each_volume() {
+fn system_slow_tags_select_the_good_copy_of_each_volume() {
     let Some(site) = Site::boot().filter(has_restic) else { return };
     unpack(&site, 1, VOLUMES);
     site.ok("bramble restore /mnt/usb --yes");
