@@ -10,7 +10,7 @@ use crate::machine::{Disk, Machine, Off};
 use crate::world::World;
 
 const EVENTS: u64 = 6;
-/// About the most steps that a command takes.
+/// The latest step after which a seed kills a command.
 const MAX_STEP: u64 = 30;
 
 pub const SWITCH: &str = "bramble k3s switch --yes";
@@ -124,8 +124,8 @@ impl World {
         }
     }
 
-    /// The disk with the store, and whether the backups can replace that store. Only an owner whose
-    /// board is in order is promised anything.
+    /// Makes the board healthy, because the invariants hold across a loss only from that state. Returns
+    /// the store's disk, and whether the USB disk has a tested backup. `None` if k3s runs on SQLite.
     fn prepare_for_loss(&mut self) -> Option<(Disk, bool)> {
         self.follow_advice();
         if !self.is_on_bramble() {
@@ -136,7 +136,7 @@ impl World {
     }
 
     fn fall_back_to_backups(&mut self) {
-        self.model.kept = self.model.rehearsed.clone().unwrap().1;
+        self.model.kept = self.model.rehearsed.clone().unwrap();
     }
 
     /// Replaces `disk` with a new one, unless nothing would be left of the cluster.

@@ -52,10 +52,10 @@ pub enum Request {
     RotateToken,
 }
 
-/// What a running k3s serves.
+/// The cluster state that a running k3s returns for a request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Tells clusters apart.
+    /// The CA certificate, which identifies the cluster.
     pub ca: String,
     pub is_on_bramble: bool,
     pub objects: BTreeSet<String>,
@@ -201,6 +201,7 @@ fn write(path: &str, text: &str) {
     file.sync_all().unwrap();
 }
 
+/// Independent of `bramble_core::server::bootstrap_key`, so that a fault there fails a run.
 fn bootstrap_key(password: &str) -> String {
     format!("/bootstrap/{}", &sha256(password)[..12])
 }

@@ -6,7 +6,7 @@ use crate::events::{
 use crate::machine::{Disk, Machine, Off};
 use crate::world::World;
 
-/// What follows the kill: nothing, or a power cut.
+/// The failure modes: `only` kills the process, and `power` also cuts the power.
 const CUTS: [&str; 2] = ["only", "power"];
 
 struct Case {
@@ -49,7 +49,7 @@ const CASES: [Case; 11] = [
     },
 ];
 
-/// The runner's cases whose name or cut is among `words`. A kind without a word is not narrowed.
+/// The runner's cases, filtered by the case names and failure modes in `words`. Both default to all.
 pub fn cases(words: &[&str]) -> Vec<String> {
     let select = |all: Vec<&'static str>| {
         let named = Vec::from_iter(all.iter().copied().filter(|word| words.contains(word)));

@@ -44,7 +44,7 @@ echo 127.0.0.1 localhost >etc/hosts
 printf 'LABEL=%s /mnt/%s ext4 nofail 0 2\n' usb usb ssd ssd >etc/fstab
 "#;
 
-/// Mounts what a running system has beside its card.
+/// Mounts the host's programs and the kernel's file systems on the card.
 const MOUNT_SYSTEM: &str = r#"
 cd root
 for dir in dev usr/bin usr/sbin usr/lib usr/lib64; do [ ! -d /$dir ] || mount --bind -o ro /$dir $dir; done
@@ -81,7 +81,7 @@ impl Disk {
     }
 }
 
-/// How a board goes off.
+/// The ways to switch a board off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Off {
     Shutdown,
@@ -96,8 +96,9 @@ pub struct Machine {
     mounted: Vec<File>,
     /// Present while the board is on.
     systemd: Option<Arc<Systemd>>,
-    /// These two take effect at the next boot.
+    /// The host name at the next boot.
     pub host_name: String,
+    /// The disks that the next boot does not mount.
     pub unplugged: BTreeSet<Disk>,
 }
 

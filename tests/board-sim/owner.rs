@@ -13,7 +13,7 @@ use crate::world::{Finding, OWN_VARIABLE, World};
 /// Advice that needs more commands than this leads in a circle.
 const MAX_COMMANDS: usize = 8;
 /// How long the owner waits while the status offers no remedy.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REMEDY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl World {
@@ -47,7 +47,7 @@ impl World {
                     since = Instant::now();
                 }
                 None => {
-                    assert!(since.elapsed() < PATIENCE, "the status offers no remedy");
+                    assert!(since.elapsed() < REMEDY_TIMEOUT, "the status offers no remedy");
                     sleep(POLL_INTERVAL);
                 }
             }

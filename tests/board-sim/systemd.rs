@@ -10,7 +10,6 @@ use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -22,7 +21,7 @@ use crate::machine::{Disk, PATH};
 use crate::unit_file::UnitFile;
 
 const SOCKET: &str = "/run/systemd/private";
-/// In the order of their starts at boot.
+/// The services that the model runs, in boot order.
 const SERVICES: [&str; 4] = ["bramble", "k3s", "bramble-files", "bramble-volumes"];
 const TIMERS: &str = "/etc/systemd/system/timers.target.wants";
 const DYNAMIC_USER: u32 = 61_184;
@@ -46,7 +45,7 @@ pub enum Phase {
 
 #[derive(Clone, Default)]
 pub struct Service {
-    /// As of the last reload.
+    /// The unit file as of the last reload.
     file: Option<UnitFile>,
     pub phase: Phase,
     pid: Option<Pid>,
@@ -60,7 +59,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// A server that waits at its start reports that it is ready, and says why it does not serve.
+    /// Whether the server accepts clients. One that is blocked at startup is `Running` too.
     pub fn is_serving(&self) -> bool {
         self.phase == Phase::Running && !self.status_text.starts_with(STARTING_STATUS)
     }
@@ -80,7 +79,6 @@ pub struct Systemd {
     changed: Condvar,
     /// The last request that was not a query, until the tracer takes it as a step.
     pub last_job: Mutex<Option<String>>,
-    has_listener: AtomicBool,
 }
 
 /// The program `systemctl`, which passes its arguments to the board's first process.
@@ -104,7 +102,6 @@ impl Systemd {
         fs::create_dir_all("/run/systemd/system").unwrap();
         let systemd = Arc::new(Systemd { host_name: host_name.into(), ..Systemd::default() });
         let listener = UnixListener::bind(SOCKET).unwrap();
-        systemd.has_listener.store(true, Ordering::SeqCst);
         systemd.spawn(&mut systemd.lock(), move |systemd| systemd.listen(&listener));
         systemd.reload();
         for name in SERVICES.into_iter().filter(|name| wants_link(name).is_symlink()) {
@@ -130,7 +127,6 @@ impl Systemd {
         let threads = std::mem::take(&mut state.threads);
         drop(state);
         self.changed.notify_all();
-        self.has_listener.store(false, Ordering::SeqCst);
         // A connection wakes the listener.
         _ = UnixStream::connect(SOCKET);
         threads.into_iter().for_each(|thread| thread.join().unwrap());
@@ -168,7 +164,7 @@ impl Systemd {
 
     fn listen(self: Arc<Self>, listener: &UnixListener) {
         while let Ok((mut stream, _)) = listener.accept()
-            && self.has_listener.load(Ordering::SeqCst)
+            && !self.lock().is_halted
         {
             self.spawn(&mut self.lock(), move |systemd| {
                 let mut line = String::new();
@@ -325,13 +321,9 @@ impl Systemd {
             self.enter(name, Phase::AutoRestart);
             let goes_on =
                 |state: &mut State| !state.is_halted && state.services[name].ending.is_none();
-            if !self
-                .changed
-                .wait_timeout_while(self.lock(), RESTART_DELAY, goes_on)
-                .unwrap()
-                .1
-                .timed_out()
-            {
+            let delay =
+                self.changed.wait_timeout_while(self.lock(), RESTART_DELAY, goes_on).unwrap().1;
+            if !delay.timed_out() {
                 break;
             }
             self.update(name, |service| service.restarts += 1);

@@ -47,7 +47,7 @@ const OPENS: &[(c_long, usize)] = &[
     (libc::SYS_open, 0),
 ];
 
-/// How a command has ended.
+/// A command's exit code and output.
 pub struct Outcome {
     /// `None` if it was killed.
     pub code: Option<i32>,

@@ -1,4 +1,4 @@
-//! The board, what it must still hold, and the checks that compare them.
+//! The simulated board, its expected state, and the invariant checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,21 +21,20 @@ const SHOWN_JOURNAL_LINES: usize = 25;
 
 type Objects = BTreeSet<String>;
 
-/// What the board owes its owner.
+/// The expected state, against which the invariants are checked.
 #[derive(Clone, Default)]
 pub struct Model {
     /// The CA of the owner's cluster.
     pub ca: String,
     created: u64,
-    /// The acknowledged objects, less those that the owner has given up or a disk has taken along.
+    /// The acknowledged objects, except those lost to a rewind or a disk failure.
     pub kept: Objects,
-    /// Those that a command has reported as backed up.
+    /// The objects that a command has reported as backed up.
     pub saved: Objects,
-    /// Those in [`SNAPSHOT`], if it exists.
+    /// The objects in [`SNAPSHOT`], if it exists.
     pub snapshot: Option<Objects>,
-    /// The directory on the USB disk from which a spare board has last got the cluster, and the
-    /// objects that it got.
-    pub rehearsed: Option<(PathBuf, Objects)>,
+    /// The objects that the last test restore from the USB disk recovered.
+    pub rehearsed: Option<Objects>,
     /// The owner's files, each with a text that it must contain.
     files: BTreeMap<PathBuf, String>,
     /// Whether the owner has installed k3s in a way that founds another cluster.
@@ -66,7 +65,7 @@ impl Status {
 pub struct World {
     pub machine: Machine,
     pub model: Model,
-    /// The backups' files at the last rehearsal. Another with the same files would show nothing new.
+    /// The path and size of each backup file at the last test restore, which is repeated if they change.
     rehearsed_files: Vec<(PathBuf, u64)>,
     pub rehearsals: u64,
     /// The findings that the log has shown since the last command.
@@ -194,7 +193,7 @@ impl World {
         let Model { kept, saved, rehearsed, snapshot: Some(snapshot), .. } = &mut self.model else {
             return;
         };
-        for objects in [kept, saved].into_iter().chain(rehearsed.as_mut().map(|(_, got)| got)) {
+        for objects in [kept, saved].into_iter().chain(rehearsed) {
             objects.retain(|object| snapshot.contains(object));
         }
     }
@@ -309,7 +308,7 @@ impl World {
             entries.filter_map(|file| Some((file.path(), file.metadata().ok()?.len()))),
         );
         files.sort();
-        let got = self.model.rehearsed.as_ref().map(|(_, objects)| objects);
+        let got = self.model.rehearsed.as_ref();
         if files == self.rehearsed_files && got.is_none_or(|got| got.is_superset(&self.model.saved))
         {
             return;
@@ -332,7 +331,7 @@ impl World {
         self.rehearsals += 1;
         self.rehearsed_files = files;
         if Disk::holding(&dir) == Disk::Usb {
-            self.model.rehearsed = Some((dir, cluster.objects));
+            self.model.rehearsed = Some(cluster.objects);
         }
     }
 }
