@@ -49,7 +49,7 @@ struct K3s {
 }
 
 #[derive(Clone, Debug, Default)]
-struct RosterEntry {
+struct ModelBoard {
     k3s: K3s,
     store: Option<Cluster>,
     is_closed: bool,
@@ -71,7 +71,7 @@ impl Cluster {
     }
 }
 
-impl RosterEntry {
+impl ModelBoard {
     fn facts(&self) -> K3sFacts {
         let k3s = &self.k3s;
         let datastore = match k3s {
@@ -175,7 +175,7 @@ impl RosterEntry {
     }
 
     /// Runs the first `count` steps. After an interruption, the board reboots.
-    fn run(&mut self, command: Direction, steps: &[&dyn Fn(&mut RosterEntry)], count: usize) {
+    fn run(&mut self, command: Direction, steps: &[&dyn Fn(&mut ModelBoard)], count: usize) {
         self.journal = Some((command, self.journal.is_some_and(|(_, is_copy)| is_copy)));
         self.set_activity(Activity::Stopped);
         for step in steps.iter().take(count) {
@@ -214,7 +214,7 @@ impl RosterEntry {
         if step.source().is_some() && self.has_unusable_sqlite() {
             return false;
         }
-        let prepare = |board: &mut RosterEntry| {
+        let prepare = |board: &mut ModelBoard| {
             if matches!(step, Switch::Convert(_) | Switch::Fresh(_)) {
                 board.store = step.source().and(board.k3s.sqlite);
                 board.carried = step.source().and(board.k3s.token);
@@ -227,13 +227,13 @@ impl RosterEntry {
             }
             board.is_closed |= tls;
         };
-        let commit = |board: &mut RosterEntry| board.select(Some(board.is_closed));
-        let put_back = |board: &mut RosterEntry| {
+        let commit = |board: &mut ModelBoard| board.select(Some(board.is_closed));
+        let put_back = |board: &mut ModelBoard| {
             if matches!(step, Switch::Continue(_)) {
                 board.recover(false);
             }
         };
-        let retire = |board: &mut RosterEntry| {
+        let retire = |board: &mut ModelBoard| {
             board.k3s.has_tombstone |= board.k3s.sqlite.take().is_some() || board.k3s.role.is_some()
         };
         self.run(Direction::Switch, &[&prepare, &commit, &put_back, &retire], count);
@@ -241,13 +241,13 @@ impl RosterEntry {
     }
 
     fn leave(&mut self, count: usize) -> bool {
-        let export = |board: &mut RosterEntry| {
+        let export = |board: &mut ModelBoard| {
             board.k3s.sqlite = board.store;
             board.k3s.has_tombstone = false;
             board.journal = Some((Direction::Leave, true));
         };
-        let select = |board: &mut RosterEntry| board.select(None);
-        let finish = |board: &mut RosterEntry| {
+        let select = |board: &mut ModelBoard| board.select(None);
+        let finish = |board: &mut ModelBoard| {
             board.store.take_if(|_| board.journal.is_some_and(|(_, is_copy)| is_copy));
             board.is_closed &= board.store.is_some();
         };
@@ -317,11 +317,11 @@ impl RosterEntry {
             17 => {
                 let on_disk = K3s { role: None, password: None, drop_in: None, ..self.k3s.clone() };
                 let k3s = if random.below(2) == 0 { on_disk } else { K3s::default() };
-                *self = RosterEntry {
+                *self = ModelBoard {
                     k3s,
                     backups: self.backups.clone(),
                     last_id: self.last_id,
-                    ..RosterEntry::default()
+                    ..ModelBoard::default()
                 };
             }
             // Release 0.4.0 has left the converted database in place.
@@ -427,7 +427,7 @@ fn status_leads_k3s_back_to_the_newest_data() {
     for seed in super::seeds() {
         println!("SEED={seed}");
         let random = SimRandom::new(seed);
-        let mut board = RosterEntry::default();
+        let mut board = ModelBoard::default();
         for _ in 0..EVENTS {
             board.event(&random);
             board.check_status();

@@ -28,7 +28,7 @@ struct Member {
 
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::struct_excessive_bools)] // independent files
-struct RosterEntry {
+struct ModelBoard {
     record: Option<Handover>,
     is_held: bool,
     etcd: Option<Member>,
@@ -42,7 +42,7 @@ struct RosterEntry {
 
 struct World {
     random: SimRandom,
-    boards: Vec<RosterEntry>,
+    boards: Vec<ModelBoard>,
     /// The number of members of each cluster that has ever existed.
     sizes: Vec<usize>,
     writes: u64,
@@ -56,9 +56,9 @@ struct World {
 impl World {
     fn new(seed: u64, count: usize) -> World {
         let boards = vec![
-            RosterEntry {
+            ModelBoard {
                 etcd: Some(Member { cluster: 0, writes: 0 }),
-                ..RosterEntry::default()
+                ..ModelBoard::default()
             };
             count
         ];
@@ -152,7 +152,7 @@ impl World {
     }
 
     /// Makes one durable change, unless the board fails first.
-    fn part(&mut self, at: usize, change: impl FnOnce(&mut RosterEntry)) -> Option<()> {
+    fn part(&mut self, at: usize, change: impl FnOnce(&mut ModelBoard)) -> Option<()> {
         self.parts_left = self.parts_left.checked_sub(1)?;
         change(&mut self.boards[at]);
         for (cluster, size) in self.sizes.iter_mut().enumerate() {
@@ -204,7 +204,7 @@ impl World {
                 let store = Some(source.store.unwrap());
                 self.part(at, |board| {
                     *board =
-                        RosterEntry { store, is_installed: true, is_enabled: true, ..board.clone() }
+                        ModelBoard { store, is_installed: true, is_enabled: true, ..board.clone() }
                 })?;
                 self.enter(at, Stage::Installed, |_| {})
             }
@@ -247,7 +247,7 @@ impl World {
             Step::Restore => {
                 self.enter(at, Stage::Drained, |record| record.etcd_member = None)?;
                 self.part(at, |board| {
-                    *board = RosterEntry { etcd: None, retired: None, ..board.clone() }
+                    *board = ModelBoard { etcd: None, retired: None, ..board.clone() }
                 })?;
                 self.part(at, |board| board.has_endpoint = false)?;
                 let etcd = self.found(self.boards[at].store);
@@ -263,7 +263,7 @@ impl World {
             }
             Step::Join(_) => {
                 self.part(at, |board| {
-                    *board = RosterEntry { joins: true, etcd: None, retired: None, ..board.clone() }
+                    *board = ModelBoard { joins: true, etcd: None, retired: None, ..board.clone() }
                 })?;
                 self.part(at, |board| board.has_endpoint = false)?;
                 self.take_towards_etcd(at, &Step::Release)
@@ -277,10 +277,10 @@ impl World {
             }
             Step::Clean => {
                 self.part(at, |board| {
-                    *board = RosterEntry {
+                    *board = ModelBoard {
                         etcd: board.etcd,
                         record: board.record.take(),
-                        ..RosterEntry::default()
+                        ..ModelBoard::default()
                     }
                 })?;
                 self.part(at, |board| board.record = None)
@@ -326,7 +326,7 @@ impl World {
         self.failure = None;
         self.works_on_bramble = true;
         assert!(self.run(goal) && self.run(goal) && self.serve().is_some());
-        let is_there = |board: &RosterEntry| {
+        let is_there = |board: &ModelBoard| {
             board.record.is_none()
                 && !board.is_held
                 && board.etcd.is_some() == (goal == Direction::Leave)
