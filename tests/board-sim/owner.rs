@@ -77,6 +77,9 @@ impl World {
         if let Some(line) = newest_choice(outcome) {
             return Some(line);
         }
+        if let Some((_, dirs)) = outcome.text.split_once("in two directories: ") {
+            return Some(format!("bramble restore {}", dirs.split_once(' ')?.0));
+        }
         assert!(!outcome.text.contains("--keep present"), "the advice ends in a needless choice");
         if outcome.text.contains("--continue") && outcome.text.contains("--fresh") {
             // Only the owner knows which of two clusters is wanted.

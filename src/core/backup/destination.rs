@@ -62,14 +62,6 @@ impl Destination {
         Ok(backups)
     }
 
-    /// The [`SUBDIRECTORY`] if that has backups, and otherwise this destination.
-    pub fn or_nested(self) -> Result<Destination, Fault> {
-        let nested = self.join(SUBDIRECTORY);
-        let Destination::Directory(dir) = &nested else { return Ok(self) };
-        directory::check_responds(dir)?;
-        Ok(if dir.is_dir() && !nested.backups()?.is_empty() { nested } else { self })
-    }
-
     /// The subdirectory called `name`.
     pub(super) fn join(&self, name: &str) -> Destination {
         match self {

@@ -20,7 +20,7 @@
 //! | [`defects`], [`placement`] | Check that they would survive a reboot, and are private; find their disk |
 //! | [`names`], [`ledger`], [`retention`] | Name the backups; record which are this store's; choose those to remove |
 //! | [`lineage`], [`succession`] | The record of what a backup continues; decide whether the store still continues its backups |
-//! | [`source`], [`timeline`] | Resolve a reader's argument; choose a state among scheduled backups |
+//! | [`source`], [`search`], [`timeline`] | Resolve a reader's argument; find the backups on a disk; choose a state among scheduled backups |
 //! | [`changes`] | The log of changes after each of them, and its replay |
 //! | [`destination`], [`directory`], [`s3`], [`mod@prefetch`] | Where they are stored: a directory or a bucket; download many files at once |
 //!
@@ -61,6 +61,7 @@ mod roll_forward;
 mod s3;
 mod schedule;
 pub(crate) mod schema;
+mod search;
 mod source;
 mod staging;
 mod startup;
@@ -103,6 +104,7 @@ pub use request::{Requests, request_backup};
 pub use restore::{RestoreOptions, Restored, new_cluster, restore};
 pub use roll_forward::salvage_with_backup;
 pub(crate) use schedule::start_schedule;
+pub use search::backups_below;
 pub use source::{K3S_COPIES, K3S_NOTE, Source};
 pub use staging::{Staging, chown_tree};
 pub(crate) use startup::OwnBackups;

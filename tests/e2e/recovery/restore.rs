@@ -42,10 +42,14 @@ fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
 #[test]
 fn system_restore_of_a_disk_names_its_later_backups() {
     let Some(board) = Board::boot() else { return };
-    // The backups' names have whole seconds.
-    board.ok("bramble put a 1; bramble backup /mnt/usb; sleep 1; bramble put b 1; bramble backup /mnt/usb/other");
+    board.ok(
+        "bramble put a 1; bramble backup /mnt/usb; bramble put b 1; bramble backup /mnt/usb/other",
+    );
     board.ok("systemctl stop bramble; rm -r /var/lib/bramble/member");
-    board.run("bramble restore /mnt/usb --yes").failure(1, "`sudo bramble restore /mnt/usb/other`");
+    for command in ["restore /mnt/usb --yes", "snapshot status /mnt/usb", "snapshot list /mnt/usb"]
+    {
+        board.run(&format!("bramble {command}")).failure(1, "two directories: /mnt/usb/other ends");
+    }
     board.prints("bramble restore /mnt/usb/bramble --dry-run", &["Restoring: /mnt/usb/bramble/"]);
     board.ok("bramble restore /mnt/usb/other --yes");
     assert_eq!(board.keys(), "a b");

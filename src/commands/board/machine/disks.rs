@@ -1,10 +1,10 @@
 //! Finds backups and stores on the mounted disks and shares.
 
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
-use std::{fs, io};
 
-use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY, run_until_hung};
+use bramble_core::backup::{BackupFile, backups_below, run_until_hung};
 use bramble_core::data_dir::DataDir;
 use bramble_core::host::Mount;
 
@@ -15,8 +15,6 @@ use crate::terminal::Result;
 pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// The most entries at the top of a mount that are searched.
-const MAX_ENTRIES: usize = 200;
 
 /// The newest of the wanted backups, with its directory.
 pub fn newest_backup(
@@ -53,23 +51,7 @@ fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
             || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
     };
     let searches =
-        mounts.0.into_iter().filter(is_disk).map(|mount| move || search_below(&mount.point));
+        mounts.0.into_iter().filter(is_disk).map(|mount| move || backups_below(&mount.point));
     // A mount that gets no thread, or answers too late, counts as having no backups.
     run_until_hung(searches, SEARCH_TIMEOUT).flat_map(io::Result::unwrap_or_default).collect()
-}
-
-/// The backups near the top of one directory, with their directories.
-pub fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
-    let entries = fs::read_dir(top)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .take(MAX_ENTRIES)
-        .map(|entry| entry.path());
-    let mut found = Vec::new();
-    for dir in entries.chain([top.to_owned()]).flat_map(|dir| [dir.join(SUBDIRECTORY), dir]) {
-        let backups = Destination::Directory(dir.clone()).backups().unwrap_or_default();
-        found.extend(backups.into_iter().map(|backup| (dir.clone(), backup)));
-    }
-    found
 }

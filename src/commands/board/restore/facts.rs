@@ -57,11 +57,6 @@ impl RestoreFacts {
         service.check_disk_is_mounted()?;
         let mut source = source::resolve(request.source(), service)?;
         source.check(&request.to_selection()).map_err(misuse)?;
-        if let Some(argument) = request.source()
-            && !operation.is_resumed
-        {
-            source::check_is_unambiguous(argument, &source)?;
-        }
         let journal = LastRestore::read();
         let is_rewind = request.at.is_some() && request.source.is_empty() && !operation.is_resumed;
         // The default directory's log may be two minutes behind the moment.

@@ -12,11 +12,9 @@ use bramble_core::backup::{
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::{Fault, IoContext as _};
-use bramble_core::escape::shell_word;
 use bramble_core::pending_file::parent;
 use bramble_core::server::offline::Salvage;
 
-use crate::board::machine::disks;
 use crate::board::model::backups::{environment, readable_destination};
 use crate::board::model::service::Service;
 use crate::terminal::progress::with_progress;
@@ -35,30 +33,6 @@ pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source> {
     let is_own =
         fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member);
     Ok(if is_own { Source::Store(data_dir.clone()) } else { Source::at(&path)? })
-}
-
-/// Fails if `argument` names a whole disk, on which a member's backups have continued in another
-/// directory than the usual one that `source` has.
-pub fn check_is_unambiguous(argument: &str, source: &Source) -> Result<()> {
-    let Source::Scheduled(Destination::Directory(usual)) = source else { return Ok(()) };
-    let disk = parent(usual);
-    if fs::canonicalize(lossless::path(argument)).ok().as_deref() != Some(disk) {
-        return Ok(());
-    }
-    let found = disks::search_below(disk);
-    let own = found.iter().filter(|(dir, _)| dir == usual).map(|(_, backup)| backup);
-    let Some(last) = own.max_by_key(|backup| (backup.revision, backup.time)) else { return Ok(()) };
-    let continues = |backup: &BackupFile| {
-        backup.member == last.member && backup.revision >= last.revision && backup.time > last.time
-    };
-    let later = found.iter().filter(|(_, backup)| continues(backup));
-    let Some((other, _)) = later.max_by_key(|(_, backup)| backup.revision) else { return Ok(()) };
-    let [other, usual] = [other, usual].map(|dir| shell_word(dir));
-    Err(failure(format!("{other} has later backups of {} than {usual}", last.member)).remedy(
-        format!(
-            "Name one of them: `sudo bramble restore {other}` or `sudo bramble restore {usual}`"
-        ),
-    ))
 }
 
 /// A backup of which every byte and every row has been checked.
