@@ -84,6 +84,12 @@ impl World {
         let disk = pick(random, &[Disk::Usb, Disk::Ssd]);
         let how = pick(random, &[Off::Shutdown, Off::PowerCut]);
         let is_careless = random.below(2) == 0;
+        // A new name often comes with an accident, so that nothing has been saved under it yet.
+        let is_renamed = random.below(3) == 0;
+        if kind == 11 || is_renamed && kind > 11 {
+            self.machine.host_name = format!("pi{}", 1 + last_step);
+            println!("(the next boot renames the board to {})", self.machine.host_name);
+        }
         match kind {
             0..=3 => drop(self.run(line, None)),
             4..=6 => drop(self.run(line, Some(last_step))),
@@ -91,12 +97,7 @@ impl World {
                 self.run(line, Some(last_step));
                 self.reboot(Off::PowerCut);
             }
-            10 => self.reboot(how),
-            11 => {
-                self.machine.host_name = format!("pi{}", 1 + last_step);
-                println!("(renamed to {})", self.machine.host_name);
-                self.reboot(how);
-            }
+            10 | 11 => self.reboot(how),
             12 => {
                 println!("({disk:?} is unplugged)");
                 self.machine.unplugged.insert(disk);

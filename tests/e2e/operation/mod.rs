@@ -32,9 +32,9 @@ mod volume_rounds;
 mod volumes;
 
 #[test]
-#[ignore = "takes about 40 minutes"]
+#[ignore = "takes many minutes"]
 fn soak_status_leads_on_from_every_kill_point() {
-    for row in table::ONE_PER_COMMAND {
+    for row in table::NOT_SIMULATED {
         interrupted::kill_at_every_call(row);
     }
 }

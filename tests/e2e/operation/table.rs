@@ -49,15 +49,9 @@ pub struct Row {
     pub admits: &'static [&'static str],
 }
 
-/// The rows that differ in more than the point of the kill.
-pub const ONE_PER_COMMAND: [&Row; 12] = [
-    &BACKUP_ON_TRIAL,
-    &RESTORE_WITHOUT_STORE,
-    &RESTORE_ON_NEW_CARD,
+/// The rows whose commands the board simulator does not kill.
+pub const NOT_SIMULATED: [&Row; 6] = [
     &RESTORE_AT_AGE,
-    &MOVE_WITHOUT_STORE,
-    &SWITCH_CONVERTED,
-    &LEAVE_EXPORTED,
     &SERVERS_HELD,
     &SERVERS_DRAINING,
     &INSTALL_CONFIGURED,

@@ -9,9 +9,9 @@
 //! `k3s.rs` does the same for one board and its k3s, and `servers.rs` for a switch of several.
 //! `SEED` selects the first sequence, and `RUNS` their number.
 //!
-//! The models have no Raft and no files. `e2e::operation` kills each real command and follows it
-//! with each other one. `e2e::cluster::setup` also runs the binary in namespaces, and the lab runs
-//! the package under systemd.
+//! The models have no Raft and no files. `board-sim` kills the real commands at every step, and
+//! `e2e::operation` follows a killed one with each other one. `e2e::cluster::setup` also runs the
+//! binary in namespaces, and the lab runs the package under systemd.
 
 mod boards;
 mod k3s;
