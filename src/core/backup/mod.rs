@@ -100,7 +100,7 @@ pub use member_state::MemberState;
 pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence, parse_time};
 pub use placement::Placement;
 pub use plain_keys::{SERVICE_RECORD, VOLUMES_PASSWORD};
-pub use request::{Requests, request_backup};
+pub use request::{Requests, request_backup, request_log_piece};
 pub use restore::{RestoreOptions, Restored, new_cluster, restore};
 pub use roll_forward::salvage_with_backup;
 pub(crate) use schedule::start_schedule;

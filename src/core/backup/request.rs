@@ -7,6 +7,8 @@
 //! 2. The member renames it to `backup-result`, which replaces any earlier result.
 //! 3. After the attempt, the member replaces that empty file with the result in JSON, or removes it
 //!    if it cannot.
+//!
+//! `log-request` and `log-result` ask in the same way for the log's next piece.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -41,6 +43,11 @@ impl Requests {
             request: member_dir.join("backup-request"),
             result: member_dir.join("backup-result"),
         }
+    }
+
+    /// The requests for the log's next piece.
+    pub(super) fn for_log(member_dir: &Path) -> Requests {
+        Requests { request: member_dir.join("log-request"), result: member_dir.join("log-result") }
     }
 
     /// Asks for a backup, without waiting for it.
@@ -96,7 +103,19 @@ impl Requests {
 /// # Errors
 /// The member's own error, or that it is stopped or has no backups configured.
 pub fn request_backup(data_dir: &Path) -> Result<String, Fault> {
-    let requests = Requests::new(&DataDir::at(data_dir).member);
+    exchange(&Requests::new(&DataDir::at(data_dir).member), data_dir)
+}
+
+/// Asks the member that runs on `data_dir` to send its backup log's pending changes, and waits for
+/// that attempt. Unlike a full backup, this expires no earlier one.
+///
+/// # Errors
+/// If the member is stopped, or has no backups configured.
+pub fn request_log_piece(data_dir: &Path) -> Result<(), Fault> {
+    exchange(&Requests::for_log(&DataDir::at(data_dir).member), data_dir).map(drop)
+}
+
+fn exchange(requests: &Requests, data_dir: &Path) -> Result<String, Fault> {
     let is_running = || check_stopped(data_dir).is_err();
     if !is_running() {
         return Err(Fault::new(format!(
@@ -134,7 +153,7 @@ mod tests {
 
     /// Runs the command while a stand-in for the member, which holds the member's lock, does
     /// `react` with the request.
-    fn exchange(react: impl FnOnce(&Requests, File) + Send) -> Result<String, String> {
+    fn ask(react: impl FnOnce(&Requests, File) + Send) -> Result<String, String> {
         let dir = tempfile::tempdir().unwrap();
         let member = dir.path().join("member");
         fs::create_dir(&member).unwrap();
@@ -156,11 +175,11 @@ mod tests {
 
     #[test]
     fn command_gets_the_result_of_its_own_request() {
-        assert_eq!(exchange(|requests, _lock| requests.answer(Ok("saved"))), Ok("saved".into()));
+        assert_eq!(ask(|requests, _lock| requests.answer(Ok("saved"))), Ok("saved".into()));
         assert_eq!(
-            exchange(|requests, _lock| requests.answer(Err(&Fault::new("full")))),
+            ask(|requests, _lock| requests.answer(Err(&Fault::new("full")))),
             Err("full".into())
         );
-        assert!(exchange(|_, lock| drop(lock)).unwrap_err().contains("stopped during the backup"));
+        assert!(ask(|_, lock| drop(lock)).unwrap_err().contains("stopped during the backup"));
     }
 }

@@ -73,6 +73,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
         reserve: Reserve::new(&config.dirs().wal, true),
         early_refilled_at: Instant::now(),
         requests: Requests::new(&config.dirs().member),
+        log_requests: settings.log_interval.map(|_| Requests::for_log(&config.dirs().member)),
         is_requested: false,
     };
     thread::Builder::new()
@@ -96,6 +97,8 @@ struct Schedule {
     /// When a whole burst of early backups is allowed again.
     early_refilled_at: Instant,
     requests: Requests,
+    /// Present if the backups have a log.
+    log_requests: Option<Requests>,
     /// A command waits for an attempt that has not started yet.
     is_requested: bool,
 }
@@ -103,6 +106,7 @@ struct Schedule {
 impl Schedule {
     fn run(mut self, mut job: BackupJob, member: &Handle) {
         self.requests.abandon();
+        self.log_requests.iter().for_each(Requests::abandon);
         self.await_catch_up(member);
         let mut delay = Duration::ZERO;
         let mut retry = FIRST_RETRY;
@@ -139,7 +143,18 @@ impl Schedule {
         let limit = || if member.leader().is_some() { CATCH_UP_WAIT } else { LEADER_WAIT };
         while !self.is_requested && !member.has_caught_up() && started.elapsed() < limit() {
             thread::sleep(POLL_INTERVAL);
-            self.is_requested = self.requests.accept();
+            self.poll_requests();
+        }
+    }
+
+    /// Notes a request for a backup, and serves one for the log.
+    fn poll_requests(&mut self) {
+        self.is_requested |= self.requests.accept();
+        if let Some(requests) = &self.log_requests
+            && requests.accept()
+        {
+            self.link.catch_up();
+            requests.answer(Ok(""));
         }
     }
 
@@ -172,7 +187,7 @@ impl Schedule {
         let mut scrubbed_at = started;
         let mut early = EarlyBackup::default();
         loop {
-            self.is_requested |= self.requests.accept();
+            self.poll_requests();
             let remaining = delay.saturating_sub(started.elapsed());
             let is_for_anchor = match watched {
                 Some(member) => early.is_due(started.elapsed(), backlog(member), |bytes| {
@@ -236,7 +251,7 @@ impl Schedule {
                     Err(RecvTimeoutError::Timeout) => {}
                     result => return result.expect("a panic aborts the process"),
                 }
-                self.is_requested |= self.requests.accept();
+                self.poll_requests();
                 let Some((since, fault)) = self.hang() else { continue };
                 if reported.replace(since) != Some(since) {
                     report_failure(&fault);

@@ -284,7 +284,15 @@ fn system_copy_is_chosen_by_its_note_and_dated_by_its_contents() {
 fn system_rewind_reaches_a_revision_that_the_default_log_has_not_sent() {
     let Some(site) = Start::Switched.boot() else { return };
     let revision = site.ok(r#"bramble put brief 1 -w fields | sed -n 's/^"Revision" : //p'"#);
-    site.ok(&format!("bramble del brief; bramble restore --at {} --yes", revision.trim()));
+    let restore = format!("bramble restore /var/lib/bramble-backups --at {}", revision.trim());
+    let full_backups = || site.ok("ls /var/lib/bramble-backups/*.db.gz");
+    let before = full_backups();
+    site.ok("bramble del brief");
+    site.prints(&format!("{restore} --dry-run"), &[&format!("revision {}", revision.trim())]);
+    site.run(&restore).failure(1, "Nothing was changed");
+    // A further one could expire the backup that is wanted.
+    assert_eq!(full_backups(), before);
+    site.ok(&format!("{restore} --yes"));
     assert_eq!(site.ok("bramble get brief --print-value-only"), "1\n");
 }
 

@@ -1,7 +1,7 @@
 //! Inspects the backups and the present store for a restore, and decides how to continue an
 //! interrupted run.
 
-use bramble_core::backup::{At, Ledger, Source, Timeline};
+use bramble_core::backup::{At, Ledger, Source, Timeline, request_log_piece};
 use bramble_core::error::Fault;
 
 use super::arguments::RestoreArgs;
@@ -11,7 +11,6 @@ use super::source::{self, Reader};
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::board::Board;
 use crate::board::operation::Operation;
-use crate::board::steps::backups::change::back_up;
 use crate::board::steps::backups::k3s_copy;
 use crate::terminal::{Result, failure, misuse};
 
@@ -46,7 +45,7 @@ pub enum Course {
 }
 
 impl RestoreFacts {
-    /// Lists the backups, and reads the present store. For a rewind, the service first takes a backup.
+    /// Lists the backups, and reads the present store. For a rewind, the service first sends its log.
     pub fn gather(
         request: &RestoreArgs,
         board: &Board,
@@ -58,15 +57,14 @@ impl RestoreFacts {
         let mut source = source::resolve(request.source(), service)?;
         source.check(&request.to_selection()).map_err(misuse)?;
         let journal = LastRestore::read();
-        let is_rewind = request.at.is_some() && request.source.is_empty() && !operation.is_resumed;
-        // The default directory's log may be two minutes behind the moment.
-        if is_rewind
-            && !operation.consent.dry_run
-            && service.has_default_backups()
+        let has_log = service.config.backups.as_ref().is_some_and(|set| set.log_interval.is_some());
+        // The log may be two minutes behind the moment.
+        if request.at.is_some()
+            && has_log
             && service.is_running()
-            && let Err(error) = back_up(service)
+            && let Err(fault) = request_log_piece(&service.config.data_dir)
         {
-            println_escaped!("Warning: the backups may lack the last two minutes: {error}");
+            println_escaped!("Warning: the backups may lack the last two minutes: {fault}");
         }
         // If the store were read first, a running member's own log could seem newer than it.
         let list = |destination| Timeline::list(destination, None, &reader.identities);
