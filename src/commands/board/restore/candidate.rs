@@ -23,7 +23,7 @@ use crate::board::machine::store::Store;
 use crate::board::model::board::Board;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, Unit};
-use crate::board::steps::backups::k3s_copy;
+use crate::board::steps::backups::k3s_copy::{self, K3sCopy};
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Plan, Question, Result, failure, print_lines};
 
@@ -346,10 +346,15 @@ fn report_nothing_to_restore(present: &Present, board: &Board) -> Result<()> {
     let service = board.service()?;
     println_escaped!("{}", describe_present(present));
     let foreign = k3s_copy::find(board).filter(|copy| !copy.is_of_present_store);
-    match foreign.map(|copy| copy.dir).or_else(|| k3s_copy::set_aside_dirs(board).pop()) {
+    let set_aside = || {
+        let copy = K3sCopy::at(&k3s_copy::set_aside_dirs(board).pop()?, service)?;
+        // An upgrade sets aside this store's own copy from 0.10.0, whose note has no revision.
+        (copy.revision > 0).then_some(copy)
+    };
+    match foreign.or_else(set_aside).map(|copy| copy.dir) {
         None => println_lossy!("Nothing to restore: the present store is the newest good state."),
         Some(dir) => println_escaped!(
-            "Nothing to restore from the backups. k3s's server/db has a state that this store has not written. To see its age, \
+            "Nothing to restore from the backups. k3s's server/db has a state that this store may not continue. To see its age, \
              and take it: sudo bramble restore {}",
             shell_word(&dir)
         ),
