@@ -32,6 +32,21 @@ fn system_disk_moves_the_store_and_a_new_card_adopts_it() {
 }
 
 #[test]
+fn system_disk_adopts_no_store_that_its_backups_have_overtaken() {
+    let Some(board) = Board::boot() else { return };
+    board.ok(
+        "mkdir /mnt/ssd; mount -t tmpfs none /mnt/ssd; bramble put a 1; systemctl stop bramble",
+    );
+    board.ok("cp -a /var/lib/bramble/. /mnt/ssd/bramble-store; systemctl start bramble");
+    board.ok("bramble put b 1; bramble backup /mnt/usb");
+    board.reinstall();
+    board.run("bramble disk /mnt/ssd --yes").failure(1, "`sudo bramble restore /mnt/usb/bramble`");
+    board.prints("bramble disk /mnt/ssd --keep disk --dry-run", &["Adopting"]);
+    board.ok("bramble restore /mnt/usb/bramble --yes");
+    assert_eq!(board.keys(), "a b");
+}
+
+#[test]
 fn system_disk_overwrites_no_store() {
     let Some(board) = Board::boot() else { return };
     // The disk was once mounted as the data directory.

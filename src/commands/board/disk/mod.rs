@@ -23,8 +23,8 @@ use bramble_core::plural::counted;
 use bramble_core::server::offline::check_stopped;
 
 use super::follow;
-use super::machine::folder;
 use super::machine::store::Store;
+use super::machine::{disks, folder};
 use super::model::backups::installed_destination;
 use super::model::description;
 use super::model::lockout;
@@ -113,6 +113,7 @@ impl DiskArgs {
         operation.amend(Arguments { is_move: step == DiskAction::Move, ..entry });
         let card = match step {
             DiskAction::Adopt | DiskAction::AdoptInstead => {
+                self.check_is_not_outdated(&disk)?;
                 Some(plan_card(board, &DataDir::at(&place.found), &disk)?)
             }
             DiskAction::Move | DiskAction::AwaitRestore => None,
@@ -154,6 +155,29 @@ impl DiskArgs {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a disk has a backup from beyond the `store` to adopt, unless the owner has chosen
+    /// that store. Backups of every name count, because the board may have been renamed since.
+    fn check_is_not_outdated(&self, store: &Store) -> Result<()> {
+        // A member gets the rest from its cluster.
+        let Some(store) = store.intact().filter(|store| store.is_alone()) else { return Ok(()) };
+        if self.keep.is_some() {
+            return Ok(());
+        }
+        let Some((dir, backup)) = disks::newest_backup(|backup| backup.revision > store.revision)?
+        else {
+            return Ok(());
+        };
+        let dir = shell_word(&dir);
+        let cause = format!(
+            "the disk's store may be outdated, because {dir} has a backup of {} at revision {}",
+            backup.member, backup.revision
+        );
+        Err(failure(cause).remedy(format!(
+            "Run `sudo bramble restore {dir}`. If that backup is another cluster's, run `{} --keep disk`",
+            self.command()
+        )))
     }
 
     fn decide(&self, present: &Store, disk: &Store, was_moving: bool) -> Result<DiskAction> {

@@ -145,7 +145,8 @@ fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
         return None;
     }
     if let Some(point) = disks::with_store() {
-        let message = "The store is empty, but a disk has one. If this is a new card, adopt that store, which loses nothing.";
+        let message =
+            "The store is empty, but a disk has one. If this is a new card, adopt that store.";
         return Some(state::finding(
             FindingId::K3sAdvice,
             message,
