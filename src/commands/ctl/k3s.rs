@@ -12,6 +12,7 @@ use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single;
 use crate::board::model::journal::Direction;
 use crate::board::model::pki::roster::RosterEntry;
+use crate::board::operation::Invocation;
 use crate::board::report::{self, Assessment};
 use crate::board::steps::remote::ssh::Ssh;
 use crate::frontend::command::Run;
@@ -57,7 +58,11 @@ impl Run for K3s {
                 &args.name,
                 args.argument.as_deref(),
                 Duration::from_secs(args.wait.into()),
-                &invocation("k3s", line, Consent { dry_run: false, yes: true })?,
+                // The ssh user's `ETCDCTL_` variables are not meant for the agent.
+                &Invocation {
+                    consent: Consent { dry_run: false, yes: true },
+                    endpoints: Vec::new(),
+                },
             )?),
         }
     }

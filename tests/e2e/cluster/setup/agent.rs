@@ -68,6 +68,12 @@ fn system_only_the_install_needs_the_password_for_sudo() {
 }
 
 #[test]
+fn system_agent_ignores_the_output_format_of_the_ssh_user() {
+    let Some(boards) = Boards::boot(1) else { return };
+    boards.on(1, "ETCDCTL_WRITE_OUT=table bramble k3s step serve </dev/null").success();
+}
+
+#[test]
 fn system_removal_disables_no_other_machine() {
     let Some(boards) = Boards::boot(2) else { return };
     boards.sh(INIT).success();
