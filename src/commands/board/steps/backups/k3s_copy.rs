@@ -238,9 +238,12 @@ fn refresh(board: &Board, occasion: Occasion) -> Result<()> {
     if occasion == Occasion::Routine && !is_outdated && !is_due(service, k3s, &path, &previous)? {
         return Ok(());
     }
-    // A store that has lost the cluster must not replace its snapshot.
+    // A store that has lost the cluster, or no longer gets its writes, must not replace its snapshot.
     let facts = K3sFacts::ask(k3s, service);
-    if State::of(&facts) != State::Switched || facts.store.kind == StoreKind::Empty {
+    if State::of(&facts) != State::Switched
+        || facts.store.kind == StoreKind::Empty
+        || facts.uses_other_members
+    {
         return Ok(());
     }
     // k3s does not create it on a new card.
