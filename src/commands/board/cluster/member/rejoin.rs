@@ -9,7 +9,7 @@
 //!
 //! - **The board has an outdated or corrupt store, or none:** `rejoin` joins. If the cluster still
 //!   lists the board's old member, it removes that first.
-//! - **The board is a voter of that cluster, a clone of one, or the board that the command names:**
+//! - **The board is a voter of that cluster, a clone of one, revoked, or the board that the command names:**
 //!   `rejoin` refuses.
 //! - **The board has a quorum in another cluster, or has writes of its own:** `rejoin` asks first,
 //!   because that cluster's writes are given up.
@@ -17,6 +17,7 @@
 //! - **The board has a new card, and so no cluster settings:** `rejoin` refuses. Run
 //!   `bramble cluster sync --ssh`, which joins in the same way.
 
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
@@ -25,11 +26,12 @@ use bramble_core::escape::shell_argument;
 use bramble_core::pb::etcdserverpb::Member;
 
 use super::arguments::RejoinArgs;
-use crate::board::machine::folder;
+use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::store::{Aside, Store, Summary};
 use crate::board::model::board::Board;
 use crate::board::model::journal::Arguments;
+use crate::board::model::pki::certificates;
 use crate::board::model::pki::roster::{PEER_PORT, Roster, RosterEntry};
 use crate::board::model::remote::membership::{self, ClusterView};
 use crate::board::model::remote::probe::{self, Probe, Target};
@@ -87,6 +89,7 @@ pub fn rejoin(source: Option<&str>, board: &Board, operation: &Operation) -> Res
             .hint("copy its folder here, and run `sudo bramble cluster install`"));
     };
     let sources = sources(service, entry, source)?;
+    check_is_not_revoked(service, entry)?;
     let mut rejoiner =
         Rejoiner { operation, board, service, roster, entry, sources, is_confirmed: false };
     let unit = service.settled_unit()?;
@@ -112,6 +115,22 @@ pub fn rejoin(source: Option<&str>, board: &Board, operation: &Operation) -> Res
         None => println_lossy!("Next: sudo bramble status"),
     }
     restarted
+}
+
+/// Fails if another board refuses a key of this one. The server of a removed board has a valid
+/// client key, with which it could add a learner that can never connect.
+fn check_is_not_revoked(service: &Service, entry: &RosterEntry) -> Result<()> {
+    let keys = certificates::fingerprints(Path::new(INSTALLED))?;
+    let records = probe::records(&service.other_boards(), &service.tls);
+    if !records.iter().any(|record| keys.iter().any(|key| record.revoked.contains(key))) {
+        return Ok(());
+    }
+    let name = &entry.name;
+    Err(failure(format!("the cluster has revoked the keys of {name}'s member")).remedy(format!(
+        "Where you keep the CA's directory, finish its removal with `bramble cluster remove {name} --ssh`. To bring it back, then \
+         run `bramble cluster add {} --ssh`",
+        entry.argument()
+    )))
 }
 
 fn sources(service: &Service, entry: &RosterEntry, source: Option<&str>) -> Result<Vec<Target>> {
