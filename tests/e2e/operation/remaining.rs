@@ -117,6 +117,18 @@ fn system_slow_removed_board_keeps_access_only_for_a_running_server() {
         site.run_on(3, "grep 10.79.0.1:2379 /etc/rancher/k3s/config.yaml.d/bramble.yaml").success();
     }
 
+    site.run_on(3, "bramble cluster rejoin --yes").failure(1, "has revoked the keys of pi3");
+
+    // This leaves the directory as a repetition does whose first step fails.
+    site.boards.sh("bramble cluster remove pi3").success();
+    site.run("bramble cluster sync --ssh").failure(1, "the removal of pi3 has not finished");
+    assert!(can_read(3, installed));
+    site.ok("bramble cluster remove pi3 --ssh");
+
+    let stop_k3s = "echo 7 k3s.service stop running >/run/service/jobs; db=/var/lib/rancher/k3s/server/db; rm -rf $db; \
+        SERVICE_RESULT=success bramble backup --refresh-files; test ! -e $db/bramble-backup.db.gz";
+    assert_eq!(site.run_on(3, stop_k3s).success(), "", "the outdated store is not copied");
+
     site.run_on(2, "systemctl stop k3s").success();
     site.ok("bramble cluster remove pi2 --ssh");
     until("the stopped server to be refused", || (!can_read(2, installed)).then_some(()));

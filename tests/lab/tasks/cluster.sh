@@ -230,6 +230,7 @@ task_remove_add() {
     check_uses_own_member pi3
     on pi3 "grep renew-deadline=24s $K3S_DROP_IN && ! grep renew-deadline=30s $K3S_DROP_IN"
     cut_power pi3
+    reports pi1 member-down
     on laptop 'bramble cluster remove pi3 --ssh'
     set_up pi3
     rehearsed laptop "bramble cluster add $(places pi3)--ssh"

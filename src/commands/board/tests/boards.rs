@@ -22,6 +22,7 @@ pub struct Host {
     pub address: String,
     pub is_off: bool,
     pub is_stopped: bool,
+    pub refuses_ssh: bool,
     pub installed: Option<Folder>,
     certificate: u64,
     /// The index of its store's cluster.
@@ -124,7 +125,9 @@ impl Boards {
     }
 
     pub fn inspect(&self, address: &str) -> Machine {
-        let Some(at) = self.find(address) else { return Machine::Unreachable("no route".into()) };
+        let Some(at) = self.find(address).filter(|&at| !self.hosts[at].refuses_ssh) else {
+            return Machine::Unreachable("no route".into());
+        };
         let Some(Folder { board, ca, keys, record }) = self.hosts[at].installed.clone() else {
             let cluster = self.cluster(at);
             return Machine::Standalone {

@@ -205,6 +205,26 @@ fn removal_that_has_reached_no_member_is_cancelled_by_sync_and_completed_by_remo
 }
 
 #[test]
+fn running_board_that_ssh_cannot_reach_keeps_its_keys() {
+    let remove = Command::Remove(vec!["pi2".into()]);
+    let mut world = World::new(&SimRandom::new(0));
+    world.boards.hosts[2].refuses_ssh = true;
+    let refusal = world.run(&remove).unwrap_err();
+    assert!(refusal.starts_with("pi2 is running, but cannot be inspected"), "{refusal}");
+
+    world.boards.hosts[2].refuses_ssh = false;
+    world.laptop.run(&remove, Run { installs: 0, ..WHOLE }, &mut world.boards).unwrap_err();
+    world.boards.hosts[2].refuses_ssh = true;
+    let refusal = world.run(&Command::Sync(Vec::new())).unwrap_err();
+    assert!(refusal.starts_with("the removal of pi2 has not finished"), "{refusal}");
+    assert!((0..3).all(|at| world.boards.serves_data(at)));
+
+    world.run(&Command::Revoke { name: "pi2".into(), keeps_card: false }).unwrap();
+    world.run(&remove).unwrap();
+    assert_eq!(world.boards.cluster(0).members.len(), 2);
+}
+
+#[test]
 fn commands_hold_in_any_order() {
     let runs = seeds().end - seeds().start;
     let mut successes = 0;

@@ -30,10 +30,14 @@ impl<'a> Planner<'a> {
     /// it. The survey looks only for the roster's boards, and only with `--ssh`.
     pub(super) fn is_dead(&self, name: &str) -> bool {
         let was_sought = !self.cards.is_empty() && self.roster().get(name).is_some();
-        let is_heard = self.members.iter().any(|member| member.name == name && member.is_reachable);
         let mut cards = self.survey.values().filter_map(Machine::card);
         let is_found = cards.any(|card| card.name == name && self.rollout.directory.owns(card));
-        was_sought && !is_found && !is_heard
+        was_sought && !is_found && !self.is_heard(name)
+    }
+
+    /// Whether the members hear from that of the board `name`.
+    pub(super) fn is_heard(&self, name: &str) -> bool {
+        self.members.iter().any(|member| member.name == name && member.is_reachable)
     }
 
     pub(super) fn is_member(&self, name: &str) -> bool {

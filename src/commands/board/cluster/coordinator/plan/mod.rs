@@ -158,6 +158,19 @@ impl Command {
         boards
     }
 
+    /// Whether the command replaces or revokes the keys of the board `name`.
+    fn decides_on(&self, name: &str) -> bool {
+        match self {
+            Command::Init(_) | Command::NewCa(_) => true,
+            Command::Add(boards) => boards.iter().any(|board| board.name == name),
+            Command::Remove(names) => names.iter().any(|named| named == name),
+            Command::Replace { dead: named, .. } | Command::Revoke { name: named, .. } => {
+                named == name
+            }
+            Command::Sync(_) | Command::Renew | Command::Move(_) => false,
+        }
+    }
+
     /// Their addresses, after any that the operator has given.
     pub fn addresses(&self, directory: &Directory) -> Vec<String> {
         let given =

@@ -3,6 +3,7 @@
 use super::{Command, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::model::pki::record::Record;
+use crate::board::model::pki::roster::RosterEntry;
 use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {
@@ -36,8 +37,45 @@ impl<'a> Planner<'a> {
         let leaving = if let Command::Remove(names) = command { &names[..] } else { &[] };
         let records: Vec<&Record> = witnesses.iter().map(|card| &card.record).collect();
         let kept = self.merge(&records, leaving);
+        self.check_removals(command, &kept, &records)?;
         // Those members' cards are trusted again.
         if self.withdraw_revocations(&kept, &records) { self.reconcile(command) } else { Ok(()) }
+    }
+
+    /// Fails if `command` would pass on the revocations of a `remove` that has reached no member,
+    /// and that it cannot take back. The board's member or its Kubernetes may still use those keys.
+    fn check_removals(
+        &self,
+        command: &Command,
+        kept: &[String],
+        records: &[&Record],
+    ) -> Result<()> {
+        let directory = &self.rollout.directory;
+        let is_former = |name: &&String| {
+            let has_place =
+                |board: &RosterEntry| board.name == **name || board.replaces.contains(name);
+            !self.roster().boards.iter().any(has_place)
+        };
+        let is_unseen = |name: &&String| {
+            self.survey.values().filter_map(Machine::card).all(|card| card.name != **name)
+        };
+        let is_unsettled = |name: &&String| {
+            let is_accepted = |key| records.iter().all(|record| !record.revoked.contains(key));
+            directory.record.revoked.owned_by(name).0.keys().any(is_accepted)
+                && !directory.vacant.contains(*name)
+                && !command.decides_on(name)
+        };
+        let former = directory.folders.iter().map(|board| &board.name).filter(is_former);
+        match kept.iter().filter(is_unseen).chain(former).find(is_unsettled) {
+            Some(name) if !records.is_empty() => {
+                let cancel = format!(". To cancel it, make {name} reachable, and run this again");
+                Err(failure(format!("the removal of {name} has not finished")).remedy(format!(
+                    "Run `bramble cluster remove {name} --ssh` again{}",
+                    if kept.contains(name) { &cancel } else { "" }
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Takes back the revocations of a `remove` that has reached no member, because the `kept`

@@ -129,6 +129,7 @@ impl Planner<'_> {
             );
             return Err(failure(problem).remedy("Start or remove those boards first"));
         }
+        removed.iter().try_for_each(|board| self.check_can_redirect(board))?;
         let dead: Vec<String> = names.iter().filter(|name| self.is_dead(name)).cloned().collect();
         self.rollout.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
         self.raise_generation();
@@ -151,6 +152,23 @@ impl Planner<'_> {
             self.disable(board);
         }
         Ok(())
+    }
+
+    /// Fails if the member of `board` runs but ssh cannot reach it, so that a Kubernetes server
+    /// there would get no new key.
+    fn check_can_redirect(&self, board: &RosterEntry) -> Result<()> {
+        let name = &board.name;
+        match self.machine(board) {
+            Some(Machine::Unreachable(why))
+                if self.is_heard(name) && !self.rollout.directory.vacant.contains(name) =>
+            {
+                Err(failure(format!("{name} is running, but cannot be inspected: {why}")).remedy(format!(
+                    "Correct that, and run this again. If no Kubernetes server stays on {name}, you can instead run `bramble \
+                     cluster revoke {name} --ssh` first"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Puts `successor`, or a board with the same name and addresses, in the place of `dead`.
