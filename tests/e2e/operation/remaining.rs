@@ -121,7 +121,7 @@ fn system_slow_removed_board_keeps_access_only_for_a_running_server() {
 
     // This leaves the directory as a repetition does whose first step fails.
     site.boards.sh("bramble cluster remove pi3").success();
-    site.run("bramble cluster sync --ssh").failure(1, "the removal of pi3 has not finished");
+    site.prints("bramble cluster sync --ssh", &["The removal of pi3 has not finished"]);
     assert!(can_read(3, installed));
     site.ok("bramble cluster remove pi3 --ssh");
 

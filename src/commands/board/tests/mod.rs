@@ -215,8 +215,7 @@ fn running_board_that_ssh_cannot_reach_keeps_its_keys() {
     world.boards.hosts[2].refuses_ssh = false;
     world.laptop.run(&remove, Run { installs: 0, ..WHOLE }, &mut world.boards).unwrap_err();
     world.boards.hosts[2].refuses_ssh = true;
-    let refusal = world.run(&Command::Sync(Vec::new())).unwrap_err();
-    assert!(refusal.starts_with("the removal of pi2 has not finished"), "{refusal}");
+    world.run(&Command::Sync(Vec::new())).unwrap();
     assert!((0..3).all(|at| world.boards.serves_data(at)));
 
     world.run(&Command::Revoke { name: "pi2".into(), keeps_card: false }).unwrap();

@@ -3,7 +3,6 @@
 use super::{Command, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::model::pki::record::Record;
-use crate::board::model::pki::roster::RosterEntry;
 use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {
@@ -37,68 +36,49 @@ impl<'a> Planner<'a> {
         let leaving = if let Command::Remove(names) = command { &names[..] } else { &[] };
         let records: Vec<&Record> = witnesses.iter().map(|card| &card.record).collect();
         let kept = self.merge(&records, leaving);
-        self.check_removals(command, &kept, &records)?;
-        // Those members' cards are trusted again.
-        if self.withdraw_revocations(&kept, &records) { self.reconcile(command) } else { Ok(()) }
-    }
-
-    /// Fails if `command` would pass on the revocations of a `remove` that has reached no member,
-    /// and that it cannot take back. The board's member or its Kubernetes may still use those keys.
-    fn check_removals(
-        &self,
-        command: &Command,
-        kept: &[String],
-        records: &[&Record],
-    ) -> Result<()> {
-        let directory = &self.rollout.directory;
-        let is_former = |name: &&String| {
-            let has_place =
-                |board: &RosterEntry| board.name == **name || board.replaces.contains(name);
-            !self.roster().boards.iter().any(has_place)
-        };
-        let is_unseen = |name: &&String| {
-            self.survey.values().filter_map(Machine::card).all(|card| card.name != **name)
-        };
-        let is_unsettled = |name: &&String| {
-            let is_accepted = |key| records.iter().all(|record| !record.revoked.contains(key));
-            directory.record.revoked.owned_by(name).0.keys().any(is_accepted)
-                && !directory.vacant.contains(*name)
-                && !command.decides_on(name)
-        };
-        let former = directory.folders.iter().map(|board| &board.name).filter(is_former);
-        match kept.iter().filter(is_unseen).chain(former).find(is_unsettled) {
-            Some(name) if !records.is_empty() => {
-                let cancel = format!(". To cancel it, make {name} reachable, and run this again");
-                Err(failure(format!("the removal of {name} has not finished")).remedy(format!(
-                    "Run `bramble cluster remove {name} --ssh` again{}",
-                    if kept.contains(name) { &cancel } else { "" }
-                )))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Takes back the revocations of a `remove` that has reached no member, because the `kept`
-    /// members need their keys. Returns whether there were any.
-    fn withdraw_revocations(&mut self, kept: &[String], records: &[&Record]) -> bool {
         let mut has_withdrawn = false;
-        for card in self.survey.values().filter_map(Machine::card) {
-            let directory = &mut self.rollout.directory;
-            let is_refused = records.iter().any(|record| card.is_revoked_by(record));
-            if kept.contains(&card.name)
-                && !directory.vacant.contains(&card.name)
-                && card.is_revoked_by(&directory.record)
-                && !is_refused
-            {
-                directory.record.revoked.0.retain(|key, _| !card.keys.contains(key));
+        for name in &kept {
+            if self.withdraw_revocations(name) {
+                self.note(format!("The removal of {name} is cancelled, and its keys stay valid."));
+                has_withdrawn = true;
+            }
+        }
+        for name in self.former_boards().iter().filter(|name| !command.decides_on(name)) {
+            if self.withdraw_revocations(name) {
                 self.note(format!(
-                    "The removal of {} is cancelled, and its keys stay valid.",
-                    card.name
+                    "The removal of {name} has not finished, so its keys stay valid. To revoke them, run `bramble cluster remove {name} --ssh`."
                 ));
                 has_withdrawn = true;
             }
         }
-        has_withdrawn
+        // Those boards' cards are trusted again.
+        if has_withdrawn { self.reconcile(command) } else { Ok(()) }
+    }
+
+    /// The boards that have a folder, but neither a place in the roster nor a successor.
+    fn former_boards(&self) -> Vec<String> {
+        let has_place = |name: &String| {
+            let mut boards = self.roster().boards.iter();
+            boards.any(|board| board.name == *name || board.replaces.contains(name))
+        };
+        let names = self.rollout.directory.folders.iter().map(|board| board.name.clone());
+        names.filter(|name| !has_place(name)).collect()
+    }
+
+    /// Takes back the revocations of a `remove` that has reached none of the inspected members.
+    /// The member or the Kubernetes of the board `name` may still use those keys. Returns whether
+    /// there were any.
+    fn withdraw_revocations(&mut self, name: &str) -> bool {
+        let directory = &mut self.rollout.directory;
+        if self.cards.is_empty() || directory.vacant.contains(name) {
+            return false;
+        }
+        let revoked = &mut directory.record.revoked.0;
+        let count = revoked.len();
+        revoked.retain(|key, owner| {
+            owner != name || self.cards.iter().any(|card| card.record.revoked.contains(key))
+        });
+        revoked.len() < count
     }
 
     /// Returns the members that it has put back in the roster.
