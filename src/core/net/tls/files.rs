@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
@@ -222,8 +221,7 @@ fn provider(names: &[String]) -> Result<CryptoProvider, String> {
         reason = "ring lacks post-quantum key exchange, but the alternative needs a large C library"
     )]
     let mut provider = ring::default_provider();
-    // A client offers a share for the first. ring's default is P-384, which takes many times as long.
-    provider.kx_groups = vec![X25519, SECP256R1, SECP384R1, &Secp521r1];
+    provider.kx_groups.push(&Secp521r1);
     if !names.is_empty() {
         let wanted: Vec<CipherSuite> =
             names.iter().map(|name| suite(name)).collect::<Result<_, _>>()?;

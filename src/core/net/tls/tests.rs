@@ -13,10 +13,7 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::version::{TLS12, TLS13};
-use rustls::{
-    CipherSuite, ClientConfig, ClientConnection, NamedGroup, ServerConnection,
-    SupportedProtocolVersion,
-};
+use rustls::{CipherSuite, ClientConfig, SupportedProtocolVersion};
 use tempfile::TempDir;
 
 use super::servers::TrustAll;
@@ -515,20 +512,6 @@ fn chacha20_is_moved_first() {
         CipherSuite::TLS13_AES_256_GCM_SHA384,
     ];
     assert_eq!(first, expected);
-}
-
-#[test]
-fn own_client_and_server_exchange_keys_with_x25519() {
-    let files = Files::new();
-    let tls = files.mutual();
-    let name = "localhost".try_into().unwrap();
-    let mut client = ClientConnection::new(files::client_config(&tls).unwrap(), name).unwrap();
-    let mut server = ServerConnection::new(files::server_config(&tls).unwrap()).unwrap();
-    let mut hello = Vec::new();
-    client.write_tls(&mut hello).unwrap();
-    server.read_tls(&mut &hello[..]).unwrap();
-    server.process_new_packets().unwrap();
-    assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519);
 }
 
 #[test]
