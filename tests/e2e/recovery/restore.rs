@@ -43,15 +43,17 @@ fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
 fn system_restore_of_a_disk_names_its_later_backups() {
     let Some(board) = Board::boot() else { return };
     board.ok(
-        "bramble put a 1; bramble backup /mnt/usb; bramble put b 1; bramble backup /mnt/usb/other",
+        "bramble put a 1; bramble backup /mnt/usb; bramble put b 1; echo ETCD_NAME=renamed >/etc/default/bramble; mkdir /mnt/usb/all; bramble backup /mnt/usb/all/other",
     );
     board.ok("systemctl stop bramble; rm -r /var/lib/bramble/member");
     for command in ["restore /mnt/usb --yes", "snapshot status /mnt/usb", "snapshot list /mnt/usb"]
     {
-        board.run(&format!("bramble {command}")).failure(1, "two directories: /mnt/usb/other ends");
+        board
+            .run(&format!("bramble {command}"))
+            .failure(1, "two directories: /mnt/usb/all/other ends");
     }
     board.prints("bramble restore /mnt/usb/bramble --dry-run", &["Restoring: /mnt/usb/bramble/"]);
-    board.ok("bramble restore /mnt/usb/other --yes");
+    board.ok("bramble restore /mnt/usb/all/other --yes");
     assert_eq!(board.keys(), "a b");
     board.prints(
         "sleep 1; bramble backup /mnt/usb; bramble restore /mnt/usb --yes",

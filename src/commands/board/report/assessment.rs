@@ -1,7 +1,9 @@
 //! Inspects this board's k3s and its volumes, and gathers the findings about them.
 
+use bramble_core::backup::{Destination, SUBDIRECTORY};
 use bramble_core::escape::shell_word;
 use bramble_core::finding::{Finding, FindingId};
+use bramble_core::pending_file::parent;
 use bramble_core::server::K3sReport;
 
 use crate::board::machine::{access, disks};
@@ -158,7 +160,13 @@ fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
         let command = format!("{RESTORE} {}", shell_word(&dir));
         return Some(state::finding(FindingId::K3sAdvice, message, &command));
     }
-    let (dir, backup) = disks::newest_backup(|_| true).ok()??;
+    let (mut dir, backup) = disks::newest_backup(|_| true).ok()??;
+    // If the backups have moved deeper into the disk, its restore names both directories.
+    if dir.ends_with(SUBDIRECTORY)
+        && Destination::Directory(parent(&dir).into()).or_nested().is_err()
+    {
+        dir.pop();
+    }
     let message = format!(
         "The store is empty, but a disk has backups of {}. If this is a single board's new card, restore them. In a cluster, run \
          `bramble cluster replace` instead.",
