@@ -153,8 +153,8 @@ impl Schedule {
         if let Some(requests) = &self.log_requests
             && requests.accept()
         {
-            self.link.catch_up();
-            requests.answer(Ok(""));
+            let late = Fault::new("the destination has not taken the log's last changes in time");
+            requests.answer(if self.link.catch_up() { Ok("") } else { Err(&late) });
         }
     }
 

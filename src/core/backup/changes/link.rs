@@ -112,13 +112,14 @@ impl Link {
 
     /// Brings the log up to date ahead of its interval, unless the destination takes too long. A new
     /// chain would otherwise leave the moments since the last piece out of a restore's reach.
-    pub(crate) fn catch_up(&self) {
+    /// Returns whether the step has ended in time.
+    pub(crate) fn catch_up(&self) -> bool {
         let mut state = self.lock();
         state.is_step_due = state.base.is_some();
         self.0.1.notify_all();
         let is_behind =
             |state: &mut State| (state.is_step_due || state.is_in_due_step) && !state.is_stopped;
-        drop(self.0.1.wait_timeout_while(state, FLUSH_TIMEOUT, is_behind).expect(POISONED));
+        !self.0.1.wait_timeout_while(state, FLUSH_TIMEOUT, is_behind).expect(POISONED).1.timed_out()
     }
 
     /// Sends the last changes, unless the destination takes too long.
