@@ -112,7 +112,7 @@ pub fn start(
     println_lossy!("bramble.service serves the restored store.");
     run(Phase::Serving)?;
     service.print_rejoin_step();
-    if service.config.initial_cluster.len() <= 1 {
+    if service.config.initial_cluster.len() <= 1 && service.boards.is_none() {
         print_cluster_step(
             &ServiceRecord::find(&carried).roster(),
             record.as_ref(),
