@@ -115,8 +115,11 @@ fn system_slow_removed_board_keeps_access_only_for_a_running_server() {
         until("the old key to be refused", || (!can_read(3, "old")).then_some(()));
         assert!(can_read(3, installed));
         site.run_on(3, "grep 10.79.0.1:2379 /etc/rancher/k3s/config.yaml.d/bramble.yaml").success();
+        // The board's own list of the members may be outdated by the next run.
+        site.run_on(3, &format!("sed -i s/10.79.0.1/10.79.0.9/ {installed}/boards.txt")).success();
     }
 
+    site.run_on(3, &format!("sed -i s/10.79.0.9/10.79.0.1/ {installed}/boards.txt")).success();
     site.run_on(3, "bramble cluster rejoin --yes").failure(1, "has revoked the keys of pi3");
 
     // This leaves the directory as a repetition does whose first step fails.

@@ -210,7 +210,7 @@ fn running_board_that_ssh_cannot_reach_keeps_its_keys() {
     let mut world = World::new(&SimRandom::new(0));
     world.boards.hosts[2].refuses_ssh = true;
     let refusal = world.run(&remove).unwrap_err();
-    assert!(refusal.starts_with("pi2 is running, but cannot be inspected"), "{refusal}");
+    assert!(refusal.starts_with("cannot inspect pi2, whose keys may be in use"), "{refusal}");
 
     world.boards.hosts[2].refuses_ssh = false;
     world.laptop.run(&remove, Run { installs: 0, ..WHOLE }, &mut world.boards).unwrap_err();

@@ -152,7 +152,7 @@ impl<'a> Workspace<'a> {
     fn issue(&mut self, renewed: &[String], servers: &[RosterEntry]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         let authority = Authority::load(dir)?;
-        let Record { roster, issued, revoked, .. } = &mut self.directory.record;
+        let Record { roster, issued, revoked, generation, .. } = &mut self.directory.record;
         let mut fill = |name: &String, write: &dyn Fn(&Path, &Issuance<'_>) -> Result<()>| {
             let path = dir.join(name);
             folder::create_dir(&path, 0o700)?;
@@ -167,8 +167,14 @@ impl<'a> Workspace<'a> {
             fill(&board.name, &|path, issuance| authority.issue(board, path, issuance))?;
         }
         for board in servers {
+            // The server takes the members' present addresses from this.
+            let mut boards = roster.clone();
+            boards
+                .push(RosterEntry { is_founder: false, replaces: Vec::new(), ..board.clone() })
+                .map_err(failure)?;
             fill(&board.name, &|path, issuance| {
                 authority.issue_root_client(path, issuance)?;
+                folder::write(path.join(ROSTER), &boards.to_text(Some(board), *generation))?;
                 folder::write(path.join(REVOKED), &issuance.revoked.to_text())
             })?;
         }

@@ -13,16 +13,17 @@ use crate::terminal::progress::omit_details;
 use crate::terminal::{Plan, Result, failure};
 
 /// Points the k3s of a removed board at the members that remain. `installed` is the board's last
-/// folder, and `dir` has its new client key. Only a Kubernetes server takes that, so that any other
+/// folder, and `new`, in `dir`, has its new client key and the present boards. Only a Kubernetes server takes that, so that any other
 /// card keeps no valid key.
 pub fn use_other_members(
     dir: &Path,
+    new: &Folder,
     installed: &Folder,
     removed: &[String],
     board: &Board,
     operation: &Operation,
 ) -> Result<()> {
-    let boards = &installed.record.roster.boards;
+    let boards = &new.record.roster.boards;
     let remaining: Vec<_> =
         boards.iter().filter(|entry| !removed.contains(&entry.name)).cloned().collect();
     if remaining.is_empty() {
@@ -58,5 +59,9 @@ pub fn use_other_members(
         }
     }
     kubernetes::write(Path::new(INSTALLED), INSTALLED, Endpoints::Remote, &remaining)?;
-    follow(&board.reinspect(), &Vec::from_iter(boards), true)
+    follow(
+        &board.reinspect(),
+        &Vec::from_iter(boards.iter().chain(&installed.record.roster.boards)),
+        true,
+    )
 }

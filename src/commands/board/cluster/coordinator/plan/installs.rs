@@ -143,6 +143,16 @@ impl Planner<'_> {
                     "it has had no card since its revocation. If it has one, run `bramble cluster replace {name} --ssh`"
                 )
             }
+            Some(card)
+                if card.is_revoked_by(&directory.record)
+                    && !self.members.is_empty()
+                    && !self.is_member(name) =>
+            {
+                format!(
+                    "its card has revoked keys. If it is yours, run `bramble cluster add {} --ssh`",
+                    board.argument()
+                )
+            }
             Some(card) if card.is_revoked_by(&directory.record) => {
                 format!(
                     "its card has revoked keys. If it is yours, run `bramble cluster revoke {name} --keep --ssh`"

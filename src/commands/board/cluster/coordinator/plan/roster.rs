@@ -154,15 +154,18 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Fails if the member of `board` runs but ssh cannot reach it, so that a Kubernetes server
-    /// there would get no new key.
+    /// Fails if ssh cannot reach `board`, although a Kubernetes server there may need a new key: its
+    /// member runs, or an earlier removal has left it a key.
     fn check_can_redirect(&self, board: &RosterEntry) -> Result<()> {
         let name = &board.name;
+        let directory = &self.rollout.directory;
+        let has_kept_key = self.roster().get(name).is_none()
+            && directory.record.revoked.count_missing(&directory.record.issued.owned_by(name)) > 0;
         match self.machine(board) {
             Some(Machine::Unreachable(why))
-                if self.is_heard(name) && !self.rollout.directory.vacant.contains(name) =>
+                if (self.is_heard(name) || has_kept_key) && !directory.vacant.contains(name) =>
             {
-                Err(failure(format!("{name} is running, but cannot be inspected: {why}")).remedy(format!(
+                Err(failure(format!("cannot inspect {name}, whose keys may be in use: {why}")).remedy(format!(
                     "Correct that, and run this again. If no Kubernetes server stays on {name}, you can instead run `bramble \
                      cluster revoke {name} --ssh` first"
                 )))
