@@ -47,6 +47,24 @@ fn system_disk_adopts_no_store_that_its_backups_have_overtaken() {
 }
 
 #[test]
+fn system_new_card_takes_the_furthest_of_a_log_and_a_disk() {
+    let Some(board) = Board::boot() else { return };
+    let copy_store = "systemctl stop bramble; rm -rf /mnt/ssd/*; cp -a /var/lib/bramble/. /mnt/ssd/bramble-store";
+    board.ok("mkdir /mnt/ssd; mount -t tmpfs /dev/sdx1 /mnt/ssd; bramble put a 1; bramble backup /mnt/usb");
+    board.ok(&format!(
+        "{copy_store}; systemctl start bramble; bramble put b 1; systemctl stop bramble"
+    ));
+    board.reinstall();
+    board.run("bramble disk /mnt/ssd --yes").failure(1, "`sudo bramble restore /mnt/usb/bramble`");
+
+    board.ok(&format!("bramble restore /mnt/usb --no-resume --yes; bramble put c 1; {copy_store}"));
+    board.reinstall();
+    board.run("bramble restore /mnt/usb --yes").failure(1, "`sudo bramble disk /mnt/ssd`");
+    board.ok("bramble disk /mnt/ssd --yes");
+    assert_eq!(board.keys(), "a b c");
+}
+
+#[test]
 fn system_disk_overwrites_no_store() {
     let Some(board) = Board::boot() else { return };
     // The disk was once mounted as the data directory.

@@ -165,17 +165,14 @@ impl DiskArgs {
         if self.keep.is_some() {
             return Ok(());
         }
-        let Some((dir, backup)) = disks::newest_backup(|backup| backup.revision > store.revision)?
-        else {
-            return Ok(());
-        };
+        let later = disks::furthest_revision()?.filter(|(revision, _)| *revision > store.revision);
+        let Some((revision, dir)) = later else { return Ok(()) };
         let dir = shell_word(&dir);
         let cause = format!(
-            "the disk's store may be outdated, because {dir} has a backup of {} at revision {}",
-            backup.member, backup.revision
+            "the disk's store may be outdated, because the backups in {dir} reach revision {revision}"
         );
         Err(failure(cause).remedy(format!(
-            "Run `sudo bramble restore {dir}`. If that backup is another cluster's, run `{} --keep disk`",
+            "Run `sudo bramble restore {dir}`. If those are another cluster's, run `{} --keep disk`",
             self.command()
         )))
     }

@@ -1,10 +1,11 @@
 //! Finds backups and stores on the mounted disks and shares.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bramble_core::backup::{BackupFile, backups_below, run_until_hung};
+use bramble_core::backup::{BackupFile, Chain, Destination, backups_below, run_until_hung};
 use bramble_core::data_dir::DataDir;
 use bramble_core::host::Mount;
 
@@ -22,6 +23,16 @@ pub fn newest_backup(
 ) -> Result<Option<(PathBuf, BackupFile)>> {
     let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| is_wanted(backup));
     Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
+}
+
+/// The highest revision that any backups or their logs reach, with their directory.
+pub fn furthest_revision() -> Result<Option<(i64, PathBuf)>> {
+    let dirs = BTreeSet::from_iter(search(Mounts::current()?).into_iter().map(|(dir, _)| dir));
+    let reach = |dir: PathBuf| {
+        let chains = Destination::Directory(dir.clone()).chains().ok()?;
+        Some((chains.iter().map(Chain::highest_revision).max()?, dir))
+    };
+    Ok(dirs.into_iter().filter_map(reach).max())
 }
 
 /// The mount point of a disk with a store that `bramble disk` has put there.

@@ -45,6 +45,11 @@ pub enum Course {
 }
 
 impl RestoreFacts {
+    /// Whether the board has no data, and no restore has begun.
+    pub fn is_new_card(&self) -> bool {
+        is_empty(&self.present) && !self.is_resumed
+    }
+
     /// Lists the backups, and reads the present store. For a rewind, the service first sends its log.
     pub fn gather(
         request: &RestoreArgs,

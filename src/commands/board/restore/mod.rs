@@ -39,6 +39,7 @@ use std::fs;
 use bramble_core::backup::{BackupFile, Destination, Identities, Source, Staging, scratch_dir};
 use bramble_core::escape::shell_word;
 
+use super::machine::disks;
 use super::model::board::Board;
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
@@ -53,9 +54,9 @@ use super::{follow, new_card, report};
 use crate::board::model::volumes::program as restic_program;
 use crate::board::steps::backups::k3s_copy;
 use crate::board::steps::service::ServiceSteps as _;
-use crate::board::steps::store::inspect_store;
+use crate::board::steps::store::{inspect_store, lock_store};
 use crate::terminal::progress::with_progress;
-use crate::terminal::{CommandError, Plan, Question, Result};
+use crate::terminal::{CommandError, Plan, Question, Result, failure};
 use candidate::Candidate;
 use facts::{Course, Listing, RestoreFacts};
 use revision::Traces;
@@ -193,7 +194,8 @@ fn choose(
     let chains = listing.iter().flatten().flat_map(|timeline| &timeline.chains);
     let listed = Vec::from_iter(chains.map(|chain| chain.full.clone()));
     let made = Candidate::make(source, listing, present, ledger, request, board, reader);
-    if !matches!(source, Source::Scheduled(_)) || !request.selection().is_empty() {
+    if !matches!(source, Source::Scheduled(_)) || request.at.is_some() || request.history.is_some()
+    {
         return made;
     }
     if made.is_err()
@@ -207,7 +209,36 @@ fn choose(
     }
     let prefer =
         |candidate| newer_copy::prefer(candidate, &listed, present, request, board, reader);
-    made?.map(prefer).transpose()
+    let chosen = made?.map(prefer).transpose()?;
+    if let Some(chosen) = &chosen
+        && facts.is_new_card()
+    {
+        check_no_disk_is_ahead(chosen.state.revision, request, board.service()?)?;
+    }
+    Ok(chosen)
+}
+
+/// Fails if the store of an earlier card has survived on a disk, with writes beyond `revision`.
+fn check_no_disk_is_ahead(revision: i64, request: &RestoreArgs, service: &Service) -> Result<()> {
+    let Some(point) = disks::with_store() else { return Ok(()) };
+    let dir = point.join(disks::STORE_SUBDIRECTORY);
+    if fs::canonicalize(&service.config.data_dir).is_ok_and(|own| own == dir) {
+        return Ok(());
+    }
+    let (store, _lock) = lock_store(&dir, None)?;
+    let Some(store) = store.intact().filter(|store| store.is_alone() && store.revision > revision)
+    else {
+        return Ok(());
+    };
+    let point = shell_word(&point);
+    let cause = format!(
+        "{point} has a store at revision {}, and the backups end at {revision}",
+        store.revision
+    );
+    Err(failure(cause).remedy(format!(
+        "Adopt that store with `sudo bramble disk {point}`. To restore the backups anyway, run `{} --at {revision}`",
+        request.command()
+    )))
 }
 
 /// Ends an interrupted restore that has already written the store.
