@@ -193,7 +193,7 @@ fn system_restore_takes_a_newer_copy_and_no_other_store_replaces_it() {
     site.ok("bramble backup --off --yes; bramble put /registry/secrets/late 1");
     end_k3s_process(&site, "stop");
     site.ok(&format!("{LOSE_STORE}; rm /run/service/jobs"));
-    for place in ["", "/mnt/usb"] {
+    for place in ["", "/mnt/usb", "--member board"] {
         site.prints(&format!("bramble restore {place} --dry-run"), &["bramble-backup.db.gz"]);
     }
     site.prints("bramble restore /mnt/ssd || true", &[&format!("sudo bramble restore {DB}")]);
