@@ -12,7 +12,6 @@ use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single;
 use crate::board::model::journal::Direction;
 use crate::board::model::pki::roster::RosterEntry;
-use crate::board::operation::Invocation;
 use crate::board::report::{self, Assessment};
 use crate::board::steps::remote::ssh::Ssh;
 use crate::frontend::command::Run;
@@ -54,15 +53,15 @@ impl Run for K3s {
             Subcommand::Switch(args) => switch(&args, line),
             Subcommand::Leave(args) => leave(&args, line),
             Subcommand::Status(_) => print_status(Format::requested(line)?),
+            // The ssh user's `ETCDCTL_` variables are not meant for the agent.
+            Subcommand::Step(args) if args.name == "serve" => {
+                agent::serve(args.argument.as_deref())
+            }
             Subcommand::Step(args) => Ok(agent::run(
                 &args.name,
                 args.argument.as_deref(),
                 Duration::from_secs(args.wait.into()),
-                // The ssh user's `ETCDCTL_` variables are not meant for the agent.
-                &Invocation {
-                    consent: Consent { dry_run: false, yes: true },
-                    endpoints: Vec::new(),
-                },
+                &invocation("k3s", line, Consent { dry_run: false, yes: true })?,
             )?),
         }
     }

@@ -22,16 +22,13 @@ use crate::board::steps::remote::link::{self, respond};
 use crate::board::steps::remote::ssh::folder_files;
 use crate::terminal::{Consent, Plan, Result, failure, misuse};
 
-/// Runs the step `name`, or with `serve` those that a coordinator sends.
+/// Runs the step `name`, which the owner has typed.
 pub fn run(
     name: &str,
     argument: Option<&str>,
     timeout: Duration,
     invocation: &Invocation,
 ) -> Result<()> {
-    if name == "serve" {
-        return serve(argument);
-    }
     let _lock = lock()?;
     operation::run(Kind::Servers, None, invocation, |board, operation| {
         take_by_hand(board, name, argument, timeout, operation)
@@ -98,7 +95,7 @@ fn check_can_prepare(board: &Board, dir: &Path) -> Result<()> {
 }
 
 /// Answers requests until the connection ends. With an `address`, fails unless this machine has it.
-fn serve(address: Option<&str>) -> Result<()> {
+pub fn serve(address: Option<&str>) -> Result<()> {
     if let Some(address) = address
         && !has_address(address)
     {
