@@ -213,6 +213,7 @@ fn system_restore_replays_the_wal_onto_an_encrypted_backup() {
     board.ok("systemctl stop bramble; rm /var/lib/bramble/member/snap/db*");
     let phrases = ["the last backup and the present store's WAL, 2 keys", "Lost: nothing"];
     board.prints("bramble restore --identity key.txt --dry-run", &phrases);
+    board.prints("bramble restore --identity key.txt --member board --dry-run", &phrases);
     board.ok("systemctl start --no-block bramble");
     board.run("bramble restore --yes").failure(1, "--identity");
     board.prints("bramble restore --identity key.txt --yes", &phrases);

@@ -93,6 +93,12 @@ impl RestoreArgs {
         self.at.as_ref()?.parsed.clone().ok()
     }
 
+    /// Whether the owner has chosen a history or a moment. Otherwise the newest state is meant, which
+    /// may be the present store's, or that in k3s's `server/db`.
+    pub(super) fn names_state(&self) -> bool {
+        self.history.is_some() || self.at.is_some()
+    }
+
     /// The query for the timeline.
     pub(super) fn to_selection(&self) -> Selection {
         Selection { member: self.member.clone(), history: self.history, at: self.moment() }

@@ -74,8 +74,7 @@ impl RestoreFacts {
         // If the store were read first, a running member's own log could seem newer than it.
         let list = |destination| Timeline::list(destination, None, &reader.identities);
         let mut listing = source.destination().map(list).transpose();
-        let is_chosen =
-            matches!(source, Source::File(..)) || request.history.is_some() || request.at.is_some();
+        let is_chosen = matches!(source, Source::File(..)) || request.names_state();
         let (mut present, ledger) = match Present::inspect(&service.config, reader) {
             // The present store is then only moved aside.
             Err(error) if is_chosen => {
@@ -85,7 +84,7 @@ impl RestoreFacts {
             }
             inspected => inspected?,
         };
-        if request.selection().is_empty() {
+        if !request.names_state() {
             present = present.or_rolled_forward(&source, &service.config, reader)?;
             if is_empty(&present)
                 && request.source.is_empty()

@@ -40,11 +40,7 @@ impl Histories<'_> {
     /// Chooses among the backups that `request` allows and, unless it names a history or a moment,
     /// the present store.
     pub fn search(self, request: &RestoreArgs) -> Result<Found> {
-        let contents = if request.history.is_none() && request.at.is_none() {
-            self.present.contents()
-        } else {
-            None
-        };
+        let contents = if request.names_state() { None } else { self.present.contents() };
         let has_losses = self.present.has_losses();
         let store = contents.map(|contents| Incumbent {
             contents,

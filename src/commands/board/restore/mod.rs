@@ -194,8 +194,7 @@ fn choose(
     let chains = listing.iter().flatten().flat_map(|timeline| &timeline.chains);
     let listed = Vec::from_iter(chains.map(|chain| chain.full.clone()));
     let made = Candidate::make(source, listing, present, ledger, request, board, reader);
-    if !matches!(source, Source::Scheduled(_)) || request.at.is_some() || request.history.is_some()
-    {
+    if !matches!(source, Source::Scheduled(_)) || request.names_state() {
         return made;
     }
     if made.is_err()
