@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bramble_core::net::tls::key_list::Fingerprint;
+use bramble_core::net::tls::key_list::{Fingerprint, KeyList};
 use bramble_core::status;
 
 use crate::board::model::pki::client_folder;
@@ -64,6 +64,13 @@ impl Directory {
     /// Whether the CA has certified a key of the folder `name`.
     pub fn knows_keys_of(&self, name: &str) -> bool {
         !self.record.issued.owned_by(name).0.is_empty()
+    }
+
+    /// The keys of the folder `name` that are not revoked.
+    pub fn valid_keys(&self, name: &str) -> KeyList {
+        let mut keys = self.record.issued.owned_by(name);
+        keys.0.retain(|key, _| !self.record.revoked.contains(key));
+        keys
     }
 
     /// Whether `name` is a client, or was one before its folder was deleted.

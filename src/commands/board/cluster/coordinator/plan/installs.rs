@@ -51,9 +51,8 @@ impl Planner<'_> {
     /// whose card is unknown may lack them.
     pub(super) fn update_others(&mut self, joined: &[String]) {
         let record = &self.rollout.directory.record;
-        let has_new_keys = joined
-            .iter()
-            .any(|name| record.revoked.count_missing(&record.issued.owned_by(name)) == 0);
+        let has_new_keys =
+            joined.iter().any(|name| self.rollout.directory.valid_keys(name).0.is_empty());
         let mut excluded = joined.to_vec();
         for board in record.roster.boards.iter().filter(|board| !joined.contains(&board.name)) {
             let card = self.card(&board.name);

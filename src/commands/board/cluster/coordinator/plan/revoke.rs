@@ -79,8 +79,7 @@ impl Planner<'_> {
     /// Revokes the keys of a card that `replace` or `remove` gives up, unless an earlier run has.
     pub(super) fn revoke_departing_card(&mut self, name: &str) -> Result<()> {
         let directory = &self.rollout.directory;
-        let valid = directory.record.revoked.count_missing(&directory.record.issued.owned_by(name));
-        if valid == 0 && directory.knows_keys_of(name) {
+        if directory.valid_keys(name).0.is_empty() && directory.knows_keys_of(name) {
             return Ok(());
         }
         self.revoke_keys(name)?;

@@ -159,8 +159,8 @@ impl Planner<'_> {
     fn check_can_redirect(&self, board: &RosterEntry) -> Result<()> {
         let name = &board.name;
         let directory = &self.rollout.directory;
-        let has_kept_key = self.roster().get(name).is_none()
-            && directory.record.revoked.count_missing(&directory.record.issued.owned_by(name)) > 0;
+        let has_kept_key =
+            self.roster().get(name).is_none() && !directory.valid_keys(name).0.is_empty();
         match self.machine(board) {
             Some(Machine::Unreachable(why))
                 if (self.is_heard(name) || has_kept_key) && !directory.vacant.contains(name) =>
