@@ -55,6 +55,13 @@ impl World {
         self.laptop.run(command, WHOLE, &mut self.boards)
     }
 
+    /// Runs `command` without `--ssh`, and takes none of its printed steps.
+    fn begin(&mut self, command: &Command) {
+        let run = Run { has_ssh: false, installs: 0 };
+        let report = self.laptop.run(command, run, &mut self.boards).unwrap_err();
+        assert!(report.contains("interrupted"), "{report}");
+    }
+
     /// Returns whether the event was a command that has succeeded.
     fn event(&mut self, random: &SimRandom) -> bool {
         let at = index(random, COUNT);
@@ -221,6 +228,17 @@ fn running_board_that_ssh_cannot_reach_keeps_its_keys() {
     world.run(&Command::Revoke { name: "pi2".into(), keeps_card: false }).unwrap();
     world.run(&remove).unwrap();
     assert_eq!(world.boards.cluster(0).members.len(), 2);
+}
+
+#[test]
+fn cancelled_removal_leaves_the_keys_of_an_earlier_card_revoked() {
+    let mut world = World::new(&SimRandom::new(0));
+    let old_key = world.boards.running(2).unwrap().keys[0].clone();
+    world.begin(&Command::Replace { dead: "pi2".into(), successor: None });
+    world.begin(&Command::Remove(vec!["pi2".into()]));
+    let report = world.run(&Command::Sync(Vec::new())).unwrap_err();
+    assert!(report.contains("pi2 gets no folder, because its card has revoked keys"), "{report}");
+    assert!((0..2).all(|at| world.boards.running(at).unwrap().record.revoked.contains(&old_key)));
 }
 
 #[test]

@@ -18,6 +18,9 @@ pub struct Directory {
     /// The boards that have had no card since their revocation. The revoked card may still respond
     /// at the board's address, and must not be sent the new keys.
     pub vacant: BTreeSet<String>,
+    /// The keys that `remove` has revoked. Unlike those of a board's earlier cards, they become valid
+    /// again if the removal has reached no member.
+    pub removed_keys: KeyList,
     /// The boards that have a folder, including former ones.
     pub folders: Vec<RosterEntry>,
     /// The clients that have a folder.
@@ -71,6 +74,12 @@ impl Directory {
         let mut keys = self.record.issued.owned_by(name);
         keys.0.retain(|key, _| !self.record.revoked.contains(key));
         keys
+    }
+
+    /// Whether `name` is in the roster, or has a successor there.
+    pub fn has_place(&self, name: &str) -> bool {
+        let mut boards = self.record.roster.boards.iter();
+        boards.any(|board| board.name == name || board.replaces.iter().any(|dead| dead == name))
     }
 
     /// Whether `name` is a client, or was one before its folder was deleted.

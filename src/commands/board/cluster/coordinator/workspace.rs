@@ -5,6 +5,7 @@
 //! boards.txt                the roster
 //! issued.txt, revoked.txt   the lists of keys
 //! history.txt               a hash of each state of the above
+//! removed_keys.txt          a list of the keys that `remove` has revoked, if there are any
 //! pi1/                      a board's folder. That of a former board stays, so that its keys can be revoked
 //! client_app/               the folder of the client `app`
 //! ```
@@ -22,13 +23,15 @@ use crate::board::cluster::member::settings::MemberSettings;
 use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, REVOKED, ROSTER};
 use crate::board::model::pki::certificates::{self, Authority, Issuance};
 use crate::board::model::pki::client_folder;
-use crate::board::model::pki::record::Record;
+use crate::board::model::pki::record::{Record, read_list};
 use crate::board::model::pki::roster::{RosterEntry, RosterFile};
 use crate::board::steps::remote::ssh::Ssh;
 use crate::terminal::{Consent, Result, failure};
 
 /// Marks the folder of a board in [`Directory::vacant`].
 const VACANT: &str = "vacant";
+/// Has [`Directory::removed_keys`]. No board can have this name.
+const REMOVED_KEYS: &str = "removed_keys.txt";
 
 /// The options that the commands share.
 pub struct Options {
@@ -98,6 +101,11 @@ impl<'a> Workspace<'a> {
                 dir.join(name).join(VACANT),
                 &format!("Install this folder with `bramble cluster replace {name}`.\n"),
             )?;
+        }
+        // A removal can be cancelled only if this list has its keys, so it precedes the revocations.
+        match &self.directory.removed_keys {
+            keys if keys.0.is_empty() => folder::remove(dir.join(REMOVED_KEYS))?,
+            keys => folder::write(dir.join(REMOVED_KEYS), &keys.to_text())?,
         }
         self.directory.record.write_keys(dir)?;
         old.vacant
@@ -218,8 +226,12 @@ impl<'a> Workspace<'a> {
 /// Completes `record` from the folders in `dir`. `issued.txt` may lack their keys: after an
 /// interruption, and in a directory of release 0.2.0, which has no such file.
 fn read_folders(dir: &Path, record: Record) -> Result<Directory> {
-    let mut directory =
-        Directory { record, clients: client_folder::list(dir)?, ..Directory::default() };
+    let mut directory = Directory {
+        record,
+        removed_keys: read_list(&dir.join(REMOVED_KEYS))?,
+        clients: client_folder::list(dir)?,
+        ..Directory::default()
+    };
     let entries = fs::read_dir(dir).at("list", dir)?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut folders: Vec<String> =

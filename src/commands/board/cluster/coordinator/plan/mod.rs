@@ -134,6 +134,7 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
         Command::Remove(names) => planner.remove(names)?,
         Command::Revoke { name, keeps_card } => planner.revoke(name, *keeps_card)?,
     }
+    planner.forget_ended_removals();
     planner.ask_if_revocations_end_the_quorum(had_quorum);
     planner.report_unlisted_members();
     Ok(planner.rollout)

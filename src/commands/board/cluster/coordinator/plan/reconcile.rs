@@ -1,5 +1,7 @@
 //! Updates the directory from the boards, so that an old copy of it undoes nothing.
 
+use bramble_core::net::tls::key_list::Fingerprint;
+
 use super::{Command, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::model::pki::record::Record;
@@ -57,12 +59,17 @@ impl<'a> Planner<'a> {
 
     /// The boards that have a folder, but neither a place in the roster nor a successor.
     fn former_boards(&self) -> Vec<String> {
-        let has_place = |name: &String| {
-            let mut boards = self.roster().boards.iter();
-            boards.any(|board| board.name == *name || board.replaces.contains(name))
-        };
-        let names = self.rollout.directory.folders.iter().map(|board| board.name.clone());
-        names.filter(|name| !has_place(name)).collect()
+        let directory = &self.rollout.directory;
+        let names = directory.folders.iter().map(|board| board.name.clone());
+        names.filter(|name| !directory.has_place(name)).collect()
+    }
+
+    /// Forgets the removal of each board that has a place again. Its later cards have other keys.
+    pub(super) fn forget_ended_removals(&mut self) {
+        let directory = &mut self.rollout.directory;
+        let mut keys = std::mem::take(&mut directory.removed_keys);
+        keys.0.retain(|_, owner| !directory.has_place(owner));
+        directory.removed_keys = keys;
     }
 
     /// Takes back the revocations of a `remove` that has reached none of the inspected members.
@@ -73,11 +80,12 @@ impl<'a> Planner<'a> {
         if self.cards.is_empty() || directory.vacant.contains(name) {
             return false;
         }
+        let removed = directory.removed_keys.owned_by(name);
+        let is_delivered =
+            |key: &Fingerprint| self.cards.iter().any(|card| card.record.revoked.contains(key));
         let revoked = &mut directory.record.revoked.0;
         let count = revoked.len();
-        revoked.retain(|key, owner| {
-            owner != name || self.cards.iter().any(|card| card.record.revoked.contains(key))
-        });
+        revoked.retain(|key, _| !removed.contains(key) || is_delivered(key));
         revoked.len() < count
     }
 

@@ -144,6 +144,8 @@ impl Planner<'_> {
             if self.rollout.directory.knows_keys_of(name)
                 || removed.iter().any(|board| board.name == *name)
             {
+                let directory = &mut self.rollout.directory;
+                directory.removed_keys.merge(&directory.valid_keys(name));
                 self.revoke_departing_card(name)?;
             }
         }
