@@ -20,7 +20,9 @@ mod servers;
 
 use bramble_core::host::sim::{self, SimRandom};
 
-use super::cluster::coordinator::plan::Command;
+use super::cluster::coordinator::facts::Survey;
+use super::cluster::coordinator::plan::{Command, plan};
+use super::model::pki::roster::RosterEntry;
 use boards::{Boards, COUNT, number};
 use laptop::{Laptop, Run, WHOLE};
 
@@ -239,6 +241,19 @@ fn cancelled_removal_leaves_the_keys_of_an_earlier_card_revoked() {
     let report = world.run(&Command::Sync(Vec::new())).unwrap_err();
     assert!(report.contains("pi2 gets no folder, because its card has revoked keys"), "{report}");
     assert!((0..2).all(|at| world.boards.running(at).unwrap().record.revoked.contains(&old_key)));
+}
+
+#[test]
+fn folder_of_a_removed_server_omits_an_address_that_another_board_has_taken() {
+    let board = |text| RosterEntry::parse(text).unwrap();
+    let remove = Command::Remove(vec!["pi2".into()]);
+    let mut world = World::new(&SimRandom::new(0));
+    world.run(&Command::Move(vec![board("pi2=10.0.0.2,10.0.1.9")])).unwrap();
+    world.run(&remove).unwrap();
+    world.run(&Command::Move(vec![board("pi1=10.0.0.1,10.0.1.9")])).unwrap();
+    let rollout = plan(&remove, &world.laptop.directory, &Survey::new()).unwrap();
+    let roster = rollout.servers[0].roster.join(" ", &RosterEntry::argument);
+    assert_eq!(roster, "pi0=10.0.0.0 pi1=10.0.0.1,10.0.1.9 pi2=10.0.0.2");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use bramble_core::escape::shell_word;
 
-use super::plan::{Install, OnFailure, Rollout};
+use super::plan::{Install, OnFailure, RemovedServer, Rollout};
 use super::workspace::Options;
 use crate::board::cluster::agent::{ClusterRequest, InstallFlags};
 use crate::board::model::pki::roster::RosterEntry;
@@ -44,7 +44,7 @@ impl Steps<'_> {
                 println_lossy!(
                     "Next, with Bramble installed on each board, run these steps in order. With --ssh, this command runs them.\n"
                 );
-                for board in &self.rollout.servers {
+                for RemovedServer { board, .. } in &self.rollout.servers {
                     println_escaped!("  # Only if {} stays a Kubernetes server:", board.name);
                     println_escaped!("  {}", self.install_line(board, &self.redirect_flags()));
                 }
@@ -87,7 +87,7 @@ impl Steps<'_> {
     /// Gives the k3s of each removed board its new key and the remaining members, before those refuse
     /// the old key. Afterwards, nothing would tell the board from a revoked card.
     fn redirect_servers(&self) -> Result<()> {
-        for board in &self.rollout.servers {
+        for RemovedServer { board, .. } in &self.rollout.servers {
             let name = &board.name;
             println_lossy!("Pointing any k3s server on {name} at the other members.");
             self.send_folder(board, self.redirect_flags()).map_err(|why| {

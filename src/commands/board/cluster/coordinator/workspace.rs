@@ -18,6 +18,7 @@ use bramble_core::net::tls::key_list::Fingerprint;
 use bramble_core::plural::counted;
 
 use super::facts::Directory;
+use super::plan::RemovedServer;
 use crate::board::cluster::member::configuration;
 use crate::board::cluster::member::settings::MemberSettings;
 use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, REVOKED, ROSTER};
@@ -85,7 +86,7 @@ impl<'a> Workspace<'a> {
         &mut self,
         new: Directory,
         renewed: &[String],
-        servers: &[RosterEntry],
+        servers: &[RemovedServer],
     ) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         if self.lock.is_none() {
@@ -157,7 +158,7 @@ impl<'a> Workspace<'a> {
     }
 
     /// Gives each folder its keys and certificates, and records the keys.
-    fn issue(&mut self, renewed: &[String], servers: &[RosterEntry]) -> Result<()> {
+    fn issue(&mut self, renewed: &[String], servers: &[RemovedServer]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         let authority = Authority::load(dir)?;
         let Record { roster, issued, revoked, generation, .. } = &mut self.directory.record;
@@ -174,15 +175,10 @@ impl<'a> Workspace<'a> {
         for board in &roster.boards {
             fill(&board.name, &|path, issuance| authority.issue(board, path, issuance))?;
         }
-        for board in servers {
-            // The server takes the members' present addresses from this.
-            let mut boards = roster.clone();
-            boards
-                .push(RosterEntry { is_founder: false, replaces: Vec::new(), ..board.clone() })
-                .map_err(failure)?;
+        for RemovedServer { board, roster } in servers {
             fill(&board.name, &|path, issuance| {
                 authority.issue_root_client(path, issuance)?;
-                folder::write(path.join(ROSTER), &boards.to_text(Some(board), *generation))?;
+                folder::write(path.join(ROSTER), &roster.to_text(Some(board), *generation))?;
                 folder::write(path.join(REVOKED), &issuance.revoked.to_text())
             })?;
         }

@@ -55,7 +55,7 @@ pub struct Rollout {
     /// The removed boards, whose service is disabled last.
     pub disabled: Vec<RosterEntry>,
     /// Those of them whose folder gets a new client key. Only a Kubernetes server installs it.
-    pub servers: Vec<RosterEntry>,
+    pub servers: Vec<RemovedServer>,
     /// The boards that get no folder, because their new cards need `replace`.
     pub to_replace: Vec<String>,
     /// Sentences for the operator.
@@ -68,6 +68,15 @@ pub struct Rollout {
     pub must_reach_all: bool,
     /// How to continue after a failed install, as a phrase.
     pub retry: &'static str,
+}
+
+/// A removed board on which a Kubernetes server may stay.
+#[derive(Debug)]
+pub struct RemovedServer {
+    pub board: RosterEntry,
+    /// The roster for its folder: the remaining boards, whose members the server is to use, and
+    /// itself.
+    pub roster: Roster,
 }
 
 /// Copies a board's folder to it, and runs `cluster install` with these flags.

@@ -1,6 +1,6 @@
 //! The commands that change the roster: `add`, `replace`, `move` and `remove`.
 
-use super::{OnFailure, Planner};
+use super::{OnFailure, Planner, RemovedServer};
 use crate::board::cluster::coordinator::facts::Machine;
 use crate::board::model::pki::roster::{Roster, RosterEntry};
 use crate::terminal::{Result, failure, misuse};
@@ -151,7 +151,7 @@ impl Planner<'_> {
         }
         self.install_others(&[], &leaving, OnFailure::Stop);
         for board in removed.into_iter().filter(|board| !dead.contains(&board.name)) {
-            self.disable(board);
+            self.disable(board)?;
         }
         Ok(())
     }
@@ -233,21 +233,29 @@ impl Planner<'_> {
     }
 
     /// Disables the service of a removed board, unless its card is revoked or another board has its
-    /// address.
-    fn disable(&mut self, board: RosterEntry) {
-        let name = &board.name;
-        if self.rollout.directory.vacant.contains(name) {
-            return;
+    /// first address.
+    fn disable(&mut self, mut board: RosterEntry) -> Result<()> {
+        let is_taken = |address: &String| {
+            self.roster().boards.iter().any(|other| other.addresses.contains(address))
+        };
+        if self.rollout.directory.vacant.contains(&board.name) || is_taken(&board.addresses[0]) {
+            return Ok(());
         }
-        if self.roster().boards.iter().any(|other| other.addresses.contains(&board.addresses[0])) {
-            return;
-        }
+        board.addresses.retain(|address| !is_taken(address));
         let is_uninspected = self.survey.is_empty()
             || matches!(self.machine(&board), Some(Machine::OtherRelease(_)));
         if is_uninspected || self.has_accepted_card(&board) {
-            self.rollout.servers.push(board.clone());
+            let name = &board.name;
+            let mut roster = self.roster().clone();
+            let entry = RosterEntry { is_founder: false, replaces: Vec::new(), ..board.clone() };
+            roster.push(entry).map_err(|why| {
+                failure(format!("cannot give a Kubernetes server on {name} a new key: {why}"))
+                    .remedy(format!("Run `bramble cluster revoke {name} --ssh` instead"))
+            })?;
+            self.rollout.servers.push(RemovedServer { board: board.clone(), roster });
         }
         self.rollout.disabled.push(board);
+        Ok(())
     }
 
     /// Whether the card of `board` is at its address, and has a key that no member refuses yet. The
