@@ -13,19 +13,18 @@ use crate::terminal::progress::omit_details;
 use crate::terminal::{Plan, Result, failure};
 
 /// Points the k3s of a removed board at the members that remain. `installed` is the board's last
-/// folder, and `new`, in `dir`, has its new client key and the present boards. Only a Kubernetes server takes that, so that any other
-/// card keeps no valid key.
+/// folder, and `new`, in `dir`, has its new client key and the present boards. Only a Kubernetes
+/// server takes that key, so that any other card keeps no valid one.
 pub fn use_other_members(
     dir: &Path,
     new: &Folder,
     installed: &Folder,
-    removed: &[String],
     board: &Board,
     operation: &Operation,
 ) -> Result<()> {
     let boards = &new.record.roster.boards;
     let remaining: Vec<_> =
-        boards.iter().filter(|entry| !removed.contains(&entry.name)).cloned().collect();
+        boards.iter().filter(|entry| entry.name != new.board.name).cloned().collect();
     if remaining.is_empty() {
         return Err(failure("no board would remain").unchanged());
     }

@@ -120,14 +120,7 @@ pub fn install(
     let entry = folder.board.clone();
     if options.remove.contains(&entry.name) {
         let installed = read_folder(Path::new(INSTALLED))?;
-        return endpoints::use_other_members(
-            dir,
-            &folder,
-            &installed,
-            &options.remove,
-            board,
-            operation,
-        );
+        return endpoints::use_other_members(dir, &folder, &installed, board, operation);
     }
     let mut service = board.directories()?.clone();
     service.check_disk_is_mounted()?;
