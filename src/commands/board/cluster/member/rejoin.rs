@@ -75,11 +75,14 @@ pub fn run(args: &RejoinArgs, invocation: &Invocation) -> Result<()> {
         Kind::Rejoin,
         Some(Arguments::public(line.trim_end())),
         invocation,
-        |board, operation| rejoin(source, board, operation),
+        |board, operation| {
+            check_is_not_revoked(board.service()?)?;
+            rejoin(source, board, operation)
+        },
     )
 }
 
-/// The same, within a command that holds the lock.
+/// The same, within a command that holds the lock and has checked that the keys are not revoked.
 pub fn rejoin(source: Option<&str>, board: &Board, operation: &Operation) -> Result<()> {
     let service = board.service()?;
     service.check_is_not_forced()?;
@@ -89,7 +92,6 @@ pub fn rejoin(source: Option<&str>, board: &Board, operation: &Operation) -> Res
             .hint("copy its folder here, and run `sudo bramble cluster install`"));
     };
     let sources = sources(service, entry, source)?;
-    check_is_not_revoked(service, entry)?;
     let mut rejoiner =
         Rejoiner { operation, board, service, roster, entry, sources, is_confirmed: false };
     let unit = service.settled_unit()?;
@@ -119,7 +121,8 @@ pub fn rejoin(source: Option<&str>, board: &Board, operation: &Operation) -> Res
 
 /// Fails if another board refuses a key of this one. The server of a removed board has a valid
 /// client key, with which it could add a learner that can never connect.
-fn check_is_not_revoked(service: &Service, entry: &RosterEntry) -> Result<()> {
+fn check_is_not_revoked(service: &Service) -> Result<()> {
+    let Some((_, entry)) = &service.boards else { return Ok(()) };
     let keys = certificates::fingerprints(Path::new(INSTALLED))?;
     let records = probe::records(&service.other_boards(), &service.tls);
     if !records.iter().any(|record| keys.iter().any(|key| record.revoked.contains(key))) {
