@@ -95,11 +95,9 @@ impl Assessment {
 
     /// The report, with a finding if k3s depends on a service that is down.
     pub fn with_service_state(mut self) -> Assessment {
-        if self
-            .facts
-            .as_ref()
-            .is_some_and(|facts| State::of(facts) == State::Switched && !facts.is_serving)
-        {
+        let needs_service =
+            |facts: &K3sFacts| State::of(facts) == State::Switched && !facts.uses_other_members;
+        if self.facts.as_ref().is_some_and(|facts| needs_service(facts) && !facts.is_serving) {
             let message = "k3s is set to use Bramble, which is not running on this board.";
             self.report
                 .findings

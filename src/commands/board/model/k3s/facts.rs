@@ -16,6 +16,7 @@ use super::token::{Fit, Tokens};
 use crate::board::machine::store::Store;
 use crate::board::model::journal::{Direction, SwitchRecord};
 use crate::board::model::pki::kubernetes::OWN_MEMBER;
+use crate::board::model::pki::roster::CLIENT_PORT;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
@@ -187,6 +188,9 @@ impl K3sFacts {
         let value = |name: &str| settings.get(name).map_or("", |setting| &setting.value);
         let has_several = value(ENDPOINT).contains(',');
         let uses_tls = value(ENDPOINT).starts_with("https:");
+        let names_other_member = service.boards.as_ref().is_some_and(|(_, this)| {
+            value(ENDPOINT).split(',').any(|url| url != OWN_MEMBER && url != this.url(CLIENT_PORT))
+        });
         let lacks_certificate = service.has_loopback_tls()
             && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR)
                 && service.tuning.has_its_keys());
@@ -218,7 +222,7 @@ impl K3sFacts {
             is_misconnected: listeners.iter().all(|url| url.tls != uses_tls) || uses_tls && lacks_certificate,
             lacks_second_endpoint: service.config.initial_cluster.len() > 1 && !has_several && value(ENDPOINT) != OWN_MEMBER,
             has_all_endpoints: service.boards.is_some() && service.found.is_running() && has_several,
-            uses_other_members: service.boards.is_some() && !service.found.is_running() && uses_tls && value(ENDPOINT) != OWN_MEMBER,
+            uses_other_members: !service.found.is_running() && uses_tls && names_other_member,
             serves_sqlite: k3s.serves_sqlite(),
             has_lost_snapshot_place: etcd.root.exists() && service.has_default_backups() && Snapshots::of(settings).had_own_place,
             has_separate_wal: etcd.db.exists()
