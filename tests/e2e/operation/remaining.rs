@@ -121,6 +121,9 @@ fn system_slow_removed_board_keeps_access_only_for_a_running_server() {
 
     site.run_on(3, &format!("sed -i s/10.79.0.9/10.79.0.1/ {installed}/boards.txt")).success();
     site.run_on(3, "bramble cluster rejoin --yes").failure(1, "has revoked the keys of pi3");
+    let status = site.run_on(3, "bramble k3s status").success();
+    assert!(status.contains("uses the cluster's other members"), "{status}");
+    site.run_on(3, "bramble restore --dry-run").failure(1, "still runs with a quorum");
 
     // This leaves the directory as a repetition does whose first step fails.
     site.boards.sh("bramble cluster remove pi3").success();

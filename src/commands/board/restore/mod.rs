@@ -131,8 +131,13 @@ fn restore(
         Course::KeepPresent => return keep_present(board, operation),
         Course::Replace => {}
     }
+    // A stopped or removed member's store lacks the others' writes, but would pass for the newest.
+    let is_left_behind = !service.found.is_running()
+        && present.is_intact()
+        && !request.names_state()
+        && !matches!(source, Source::File(..));
     match service.check_others_are_down() {
-        Err(refusal) if operation.consent.dry_run => {
+        Err(refusal) if operation.consent.dry_run && !is_left_behind => {
             println_escaped!("Note: a real run would refuse, because {refusal}.")
         }
         checked => checked?,
