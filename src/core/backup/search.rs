@@ -1,5 +1,6 @@
 //! Finds the backups on a disk, when the owner has named the disk and not their directory.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -14,25 +15,44 @@ const MAX_ENTRIES: usize = 200;
 /// How many levels are searched for backups that have moved.
 const MOVED_DEPTH: usize = 4;
 
+/// The backups in each directory that has been listed.
+type Listings = BTreeMap<PathBuf, Vec<BackupFile>>;
+
+/// Which directory of a disk has the latest backups.
+enum Latest {
+    /// The top directory. It also counts if the [`SUBDIRECTORY`] has no backups.
+    Top,
+    Subdirectory,
+    /// Another one. The fault names it beside the [`SUBDIRECTORY`].
+    Other(Fault),
+}
+
 /// The backups near the top of one directory, with their directories. It does not go deeper, because
 /// callers trust the result, and Pods may have their volumes there.
 pub fn backups_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
-    search(top, 1)
+    flatten(search(top, 1, Listings::new())).collect()
 }
 
-/// The backups in `top`, in `depth` levels of directories below it, and in the [`SUBDIRECTORY`] of
-/// each. Below a directory with backups are only their logs, and those that were set aside.
-fn search(top: &Path, depth: usize) -> Vec<(PathBuf, BackupFile)> {
-    let mut found = Vec::new();
+/// Whether a directory below `top` has later backups than its [`SUBDIRECTORY`], so that
+/// [`Destination::or_nested`] names both.
+pub fn has_moved_backups(top: &Path) -> bool {
+    matches!(find_latest(top), Ok(Latest::Other(_)))
+}
+
+/// Adds to `listings` the directory `top`, `depth` levels of directories below it, and the
+/// [`SUBDIRECTORY`] of each. Below a directory with backups are only their logs, and those that were
+/// set aside.
+fn search(top: &Path, depth: usize, mut listings: Listings) -> Listings {
     let mut level = vec![top.to_owned()];
     for remaining in (0..=depth).rev() {
         let mut next = Vec::new();
         for dir in level {
             for dir in [dir.join(SUBDIRECTORY), dir.clone()] {
-                let backups = Destination::Directory(dir.clone()).backups().unwrap_or_default();
-                found.extend(backups.into_iter().map(|backup| (dir.clone(), backup)));
+                listings.entry(dir).or_insert_with_key(|dir| {
+                    Destination::Directory(dir.clone()).backups().unwrap_or_default()
+                });
             }
-            let is_leaf = dir != top && found.last().is_some_and(|(last, _)| *last == dir);
+            let is_leaf = dir != top && !listings[&dir].is_empty();
             if remaining > 0 && !is_leaf && next.len() < MAX_ENTRIES {
                 next.extend(directory::access(&dir, subdirectories).unwrap_or_default());
             }
@@ -40,7 +60,13 @@ fn search(top: &Path, depth: usize) -> Vec<(PathBuf, BackupFile)> {
         next.truncate(MAX_ENTRIES);
         level = next;
     }
-    found
+    listings
+}
+
+fn flatten(listings: Listings) -> impl Iterator<Item = (PathBuf, BackupFile)> {
+    listings
+        .into_iter()
+        .flat_map(|(dir, backups)| backups.into_iter().map(move |backup| (dir.clone(), backup)))
 }
 
 /// The entries of `dir` that are directories, or links that may lead to one.
@@ -48,6 +74,31 @@ fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = dir.read_dir()?.flatten();
     let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
     Ok(dirs.take(MAX_ENTRIES).map(|entry| entry.path()).collect())
+}
+
+/// Fails if the [`SUBDIRECTORY`] of `top` cannot be read.
+fn find_latest(top: &Path) -> Result<Latest, Fault> {
+    let usual = top.join(SUBDIRECTORY);
+    directory::check_responds(&usual)?;
+    let nested = Destination::Directory(usual.clone());
+    let backups = if usual.is_dir() { nested.backups()? } else { Vec::new() };
+    let Some(last) = backups.iter().max_by_key(|backup| order(backup)).cloned() else {
+        return Ok(Latest::Top);
+    };
+    let found = flatten(search(top, MOVED_DEPTH, Listings::from([(usual.clone(), backups)])));
+    let later = found.filter(|(_, backup)| order(backup) > order(&last));
+    Ok(match later.max_by_key(|(_, backup)| order(backup)) {
+        None => Latest::Subdirectory,
+        Some((dir, _)) if dir == top => Latest::Top,
+        Some((dir, later)) => Latest::Other(Fault::new(format!(
+            "{} has backups in two directories: {} ends with {}, and {} with {}. Name one of them instead",
+            shell_word(top),
+            shell_word(&dir),
+            describe_state(later.revision, later.time),
+            shell_word(&usual),
+            describe_state(last.revision, last.time),
+        ))),
+    })
 }
 
 impl Destination {
@@ -58,24 +109,10 @@ impl Destination {
     /// under another name, and only the owner knows.
     pub fn or_nested(self) -> Result<Destination, Fault> {
         let Destination::Directory(top) = &self else { return Ok(self) };
-        let usual = top.join(SUBDIRECTORY);
-        directory::check_responds(&usual)?;
-        let nested = Destination::Directory(usual.clone());
-        let backups = if usual.is_dir() { nested.backups()? } else { Vec::new() };
-        let Some(last) = backups.iter().max_by_key(|backup| order(backup)) else { return Ok(self) };
-        match search(top, MOVED_DEPTH).into_iter().max_by_key(|(_, backup)| order(backup)) {
-            Some((other, later)) if other == *top && order(&later) > order(last) => Ok(self),
-            Some((other, later)) if other != usual && order(&later) > order(last) => {
-                Err(Fault::new(format!(
-                    "{} has backups in two directories: {} ends with {}, and {} with {}. Name one of them instead",
-                    shell_word(top),
-                    shell_word(&other),
-                    describe_state(later.revision, later.time),
-                    shell_word(&usual),
-                    describe_state(last.revision, last.time),
-                )))
-            }
-            _ => Ok(nested),
+        match find_latest(top)? {
+            Latest::Top => Ok(self),
+            Latest::Subdirectory => Ok(self.join(SUBDIRECTORY)),
+            Latest::Other(fault) => Err(fault),
         }
     }
 }
@@ -84,4 +121,60 @@ impl Destination {
 /// separates equal revisions.
 fn order(backup: &BackupFile) -> impl Ord + use<> {
     (backup.revision, backup.time)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// A disk that has a backup at each revision, in the directory beside it.
+    fn disk_with(backups: &[(&str, i64)]) -> tempfile::TempDir {
+        let disk = tempfile::tempdir().unwrap();
+        for (dir, revision) in backups {
+            let dir = disk.path().join(dir);
+            fs::create_dir_all(&dir).unwrap();
+            let name = format!("pi-000001-20270101T000000Z-rev{revision}.db.gz");
+            fs::write(dir.join(name), "").unwrap();
+        }
+        disk
+    }
+
+    fn resolve(top: &Path) -> Result<PathBuf, String> {
+        let resolved = Destination::Directory(top.to_owned()).or_nested();
+        resolved.map(|place| place.to_string().into()).map_err(|fault| fault.to_string())
+    }
+
+    #[test]
+    fn top_directory_is_taken_only_if_it_has_the_later_backups() {
+        for (revision, expected) in [(4, "bramble"), (5, "bramble"), (6, "")] {
+            let disk = disk_with(&[("bramble", 5), ("", revision)]);
+            assert_eq!(resolve(disk.path()), Ok(disk.path().join(expected)), "{revision}");
+            assert!(!has_moved_backups(disk.path()));
+        }
+    }
+
+    #[test]
+    fn later_backups_in_another_directory_are_named() {
+        let disk = disk_with(&[("bramble", 5), ("a/b/c/d/bramble", 6)]);
+        assert!(resolve(disk.path()).unwrap_err().contains("/a/b/c/d/bramble ends with"));
+        assert!(has_moved_backups(disk.path()));
+    }
+
+    #[test]
+    fn unreadable_subdirectory_is_no_move() {
+        let disk = disk_with(&[("bramble", 5)]);
+        let endless = disk.path().join("bramble/pi-000002-20270101T000000Z-rev6.db.gz");
+        std::os::unix::fs::symlink(&endless, &endless).unwrap();
+        assert!(resolve(disk.path()).unwrap_err().starts_with("cannot inspect"));
+        assert!(!has_moved_backups(disk.path()));
+    }
+
+    #[test]
+    fn each_backup_near_the_top_is_found_once() {
+        let disk = disk_with(&[("", 1), ("a", 2), ("b/bramble", 3), ("bramble", 4), ("c/d", 5)]);
+        let found = backups_below(disk.path());
+        assert_eq!(Vec::from_iter(found.iter().map(|(_, backup)| backup.revision)), [1, 2, 3, 4]);
+    }
 }
