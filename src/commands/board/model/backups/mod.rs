@@ -1,10 +1,12 @@
 //! The settings of the service's backups.
 //!
 //! ```text
+//! moved.rs     the pointer from an earlier directory to the next destination
 //! plan.rs      decides how the settings change
 //! settings.rs  the files of the settings, which are tried before they are kept
 //! ```
 
+pub mod moved;
 pub mod plan;
 pub mod settings;
 

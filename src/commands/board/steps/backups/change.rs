@@ -1,10 +1,10 @@
 //! A change of the backup settings: inspects what it needs, and carries it out.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::{
-    Destination, Placement, SUBDIRECTORY, check_responds, is_missing, request_backup,
+    Destination, Ledger, Placement, SUBDIRECTORY, check_responds, is_missing, request_backup,
     requests_per_month,
 };
 use bramble_core::config::server_config::server_config;
@@ -19,6 +19,7 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::backups::plan::{self, Activation, BackupFacts};
 use crate::board::model::backups::settings::BackupSettings;
+use crate::board::model::backups::{installed_destination, moved};
 use crate::board::model::board::Board;
 use crate::board::model::description::BackupTarget;
 use crate::board::model::lockout;
@@ -105,6 +106,7 @@ impl Change {
     /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
     pub fn apply(&self, service: &Service, plan: &Activation) -> Result<()> {
         let created = self.new_dir().filter(|dir| is_missing(dir));
+        let earlier = last_directory(service);
         self.prepare_directory()?;
         carried::refresh_or_warn(
             &service.config.dirs(),
@@ -122,8 +124,26 @@ impl Change {
             prove()
         };
         outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
+        if let Some(dir) = earlier {
+            self.record_move(dir, service);
+        }
         self.report(service);
         Ok(())
+    }
+
+    /// Leaves a pointer to the new destination in the `earlier` directory. The change stands even if
+    /// that fails, because a failing disk is the usual reason for it.
+    fn record_move(&self, earlier: PathBuf, service: &Service) {
+        let Some(destination) = &self.destination else { return };
+        let ledger = Ledger::load(&service.config.dirs().member);
+        if !destination.is_same(&Destination::Directory(earlier.clone()))
+            && let Err(fault) = moved::write(&earlier, &ledger, destination)
+        {
+            println_escaped!(
+                "Warning: a restore from {} will not notice this move: {fault}",
+                earlier.display()
+            );
+        }
     }
 
     /// Writes the settings for the next start, without proving them.
@@ -175,6 +195,15 @@ impl Change {
         }
         warn_of_shared_device(destination, &service.config.data_dir);
     }
+}
+
+/// The directory to which the service's backups go, or went before they were turned off.
+fn last_directory(service: &Service) -> Option<PathBuf> {
+    let place = match installed_destination(service) {
+        Some(destination) => destination.to_string(),
+        None => Ledger::load(&service.config.dirs().member).last?.destination?,
+    };
+    if Destination::is_url(&place) { None } else { Some(place.into()) }
 }
 
 /// The destination that the operator means by `given`.
