@@ -311,7 +311,10 @@ fn system_new_card_finds_the_backup_in_the_unpacked_k3s_directories() {
         "bramble status >status || true; grep -q \"restore /mnt/usb\" status; cat status",
     );
     assert!(!status.contains("bramble restore\n"), "{status}");
-    site.ok("rm -r /mnt/usb/bramble");
+    assert!(status.contains("bramble restore /mnt/usb/bramble\n"), "{status}");
+    site.ok("mkdir -p /mnt/usb/a/b; touch /mnt/usb/a/b/board-000002-20270101T000000Z-rev3.db.gz");
+    site.prints("bramble k3s status || true", &["bramble restore /mnt/usb\n"]);
+    site.ok("rm -r /mnt/usb/bramble /mnt/usb/a");
     site.prints("bramble restore --yes", &["bramble-backup.db.gz"]);
     site.ok("./k3s install");
     site.assert_serves_all();

@@ -41,8 +41,10 @@ fn system_disk_adopts_no_store_that_its_backups_have_overtaken() {
     board.ok("bramble put b 1; bramble backup /mnt/usb");
     board.reinstall();
     board.run("bramble disk /mnt/ssd --yes").failure(1, "`sudo bramble restore /mnt/usb/bramble`");
+    board.ok("log=$(ls /mnt/usb/bramble/*.db.gz | sed s/db.gz/log/); rm -rf $log; ln -s $log $log");
+    board.run("bramble disk /mnt/ssd --yes").failure(1, "/mnt/usb/bramble may be later");
     board.prints("bramble disk /mnt/ssd --keep disk --dry-run", &["Adopting"]);
-    board.ok("bramble restore /mnt/usb/bramble --yes");
+    board.ok("rm /mnt/usb/bramble/*.log; bramble restore /mnt/usb/bramble --yes");
     assert_eq!(board.keys(), "a b");
 }
 

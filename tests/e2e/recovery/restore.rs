@@ -52,6 +52,8 @@ fn system_restore_of_a_disk_names_its_later_backups() {
             .run(&format!("bramble {command}"))
             .failure(1, "two directories: /mnt/usb/all/other ends");
     }
+    // Release 0.10.0 left no pointer.
+    board.ok("rm /mnt/usb/bramble/*.moved");
     board.prints("bramble restore /mnt/usb/bramble --dry-run", &["Restoring: /mnt/usb/bramble/"]);
     board.ok("bramble restore /mnt/usb/all/other --yes");
     assert_eq!(board.keys(), "a b");
@@ -59,6 +61,35 @@ fn system_restore_of_a_disk_names_its_later_backups() {
         "sleep 1; bramble backup /mnt/usb; bramble restore /mnt/usb --yes",
         &["Nothing to restore"],
     );
+}
+
+#[test]
+fn system_restore_of_an_abandoned_directory_names_the_next_destination() {
+    const DEEP: &str = "/mnt/new/a/b/c/d/e/f";
+    let Some(board) = Board::boot() else { return };
+    board.ok(
+        "new-disk /mnt/new; mkdir -p /mnt/new/a/b/c/d/e; bramble put a 1; bramble backup /mnt/usb",
+    );
+    board.ok(&format!(
+        "bramble backup --off; bramble backup {DEEP}; bramble put b 1; bramble backup"
+    ));
+    board.reinstall();
+    let advice = format!("`sudo bramble restore {DEEP}`");
+    board.run("bramble restore /mnt/usb --yes").failure(1, &advice);
+
+    board.ok("mv /mnt/new/a /mnt/new/away");
+    board
+        .run("bramble restore /mnt/usb --yes")
+        .failure(1, "`sudo bramble restore /mnt/usb --at 2`");
+    board.prints("bramble restore /mnt/usb --at 2 --dry-run", &["1 key at revision 2"]);
+    board.ok(&format!("mv /mnt/new/away /mnt/new/a; bramble restore {DEEP} --yes"));
+    assert_eq!(board.keys(), "a b");
+
+    // After a return to the first disk, its backups need no other.
+    board.ok(&format!("bramble backup /mnt/usb; bramble backup {DEEP}; bramble backup /mnt/usb"));
+    board.reinstall();
+    board.ok("umount /mnt/new; bramble restore /mnt/usb --yes");
+    assert_eq!(board.keys(), "a b");
 }
 
 #[test]

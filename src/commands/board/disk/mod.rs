@@ -23,11 +23,12 @@ use bramble_core::plural::counted;
 use bramble_core::server::offline::check_stopped;
 
 use super::follow;
+use super::machine::folder;
 use super::machine::store::Store;
-use super::machine::{disks, folder};
 use super::model::backups::installed_destination;
 use super::model::description;
 use super::model::lockout;
+use super::model::saved_states;
 use super::model::service::{Service, remount};
 use super::new_card::{Arrival, Card, EarlierBackups, Incoming, Phase};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
@@ -158,23 +159,15 @@ impl DiskArgs {
     }
 
     /// Fails if a disk has a backup from beyond the `store` to adopt, unless the owner has chosen
-    /// that store. Backups of every name count, because the board may have been renamed since.
+    /// that store.
     fn check_is_not_outdated(&self, store: &Store) -> Result<()> {
         // A member gets the rest from its cluster.
         let Some(store) = store.intact().filter(|store| store.is_alone()) else { return Ok(()) };
         if self.keep.is_some() {
             return Ok(());
         }
-        let later = disks::furthest_revision()?.filter(|(revision, _)| *revision > store.revision);
-        let Some((revision, dir)) = later else { return Ok(()) };
-        let dir = shell_word(&dir);
-        let cause = format!(
-            "the disk's store may be outdated, because the backups in {dir} reach revision {revision}"
-        );
-        Err(failure(cause).remedy(format!(
-            "Run `sudo bramble restore {dir}`. If those are another cluster's, run `{} --keep disk`",
-            self.command()
-        )))
+        let anyway = format!("{} --keep disk", self.command());
+        saved_states::check_is_furthest(store.revision, saved_states::backups_on_disks()?, &anyway)
     }
 
     fn decide(&self, present: &Store, disk: &Store, was_moving: bool) -> Result<DiskAction> {

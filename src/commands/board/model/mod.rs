@@ -11,6 +11,7 @@
 //! prerequisites.rs  what a card lacks before k3s can start
 //! description/  what a new card needs beside the store
 //! backups/      the settings of the backups
+//! saved_states.rs  the stores and backups on the disks, and which of them is the furthest
 //! lockout.rs    the directories to which the service has lost access
 //! remaining.rs  the records of the steps that remain for the owner
 //! ```
@@ -25,5 +26,6 @@ pub mod pki;
 pub mod prerequisites;
 pub mod remaining;
 pub mod remote;
+pub mod saved_states;
 pub mod service;
 pub mod volumes;

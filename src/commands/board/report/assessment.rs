@@ -1,12 +1,10 @@
 //! Inspects this board's k3s and its volumes, and gathers the findings about them.
 
-use bramble_core::backup::{Destination, SUBDIRECTORY};
 use bramble_core::escape::shell_word;
 use bramble_core::finding::{Finding, FindingId};
-use bramble_core::pending_file::parent;
 use bramble_core::server::K3sReport;
 
-use crate::board::machine::{access, disks};
+use crate::board::machine::access;
 use crate::board::model::board::Board;
 use crate::board::model::k3s::facts::{K3sFacts, StoreKind};
 use crate::board::model::k3s::handover::{Handover, UNFINISHED};
@@ -15,6 +13,7 @@ use crate::board::model::k3s::node::{self, NodeRole};
 use crate::board::model::k3s::state::{self, RESTART, RESTORE, State};
 use crate::board::model::k3s::{coverage, elections};
 use crate::board::model::remaining::Remaining;
+use crate::board::model::saved_states::{self, Place};
 use crate::board::model::service::Service;
 use crate::board::model::volumes::{self, Volumes, timer};
 use crate::board::steps::backups::k3s_copy;
@@ -144,33 +143,26 @@ fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
     {
         return None;
     }
-    if let Some(point) = disks::with_store() {
-        let message =
-            "The store is empty, but a disk has one. If this is a new card, adopt that store.";
-        return Some(state::finding(
-            FindingId::K3sAdvice,
-            message,
-            &format!("sudo bramble disk {}", shell_word(&point)),
-        ));
-    }
     if let Some(dir) = k3s_copy::only_saved_state(board) {
         let message = "The store is empty, but k3s's server/db has a backup of a cluster. If this is a new card, restore it.";
         let command = format!("{RESTORE} {}", shell_word(&dir));
         return Some(state::finding(FindingId::K3sAdvice, message, &command));
     }
-    let (mut dir, backup) = disks::newest_backup(|_| true).ok()??;
-    // If the backups have moved deeper into the disk, its restore names both directories.
-    if dir.ends_with(SUBDIRECTORY)
-        && Destination::Directory(parent(&dir).into()).or_nested().is_err()
-    {
-        dir.pop();
-    }
-    let message = format!(
-        "The store is empty, but a disk has backups of {}. If this is a single board's new card, restore them. In a cluster, run \
-         `bramble cluster replace` instead.",
-        backup.member
-    );
-    Some(state::finding(FindingId::K3sAdvice, message, &format!("{RESTORE} {}", shell_word(&dir))))
+    // An unread store ranks first. `disk` reads it, and names any backups that are further.
+    let mut states = saved_states::unread_stores();
+    states.extend(saved_states::backups_on_disks().unwrap_or_default());
+    let place = saved_states::furthest(states)?.place.or_whole_disk();
+    let message = match &place {
+        Place::Store(_) => {
+            "The store is empty, but a disk has one. If this is a new card, adopt that store."
+                .into()
+        }
+        Place::Backups { member, .. } => format!(
+            "The store is empty, but a disk has backups of {member}. If this is a single board's new card, restore them. In a \
+             cluster, run `bramble cluster replace` instead."
+        ),
+    };
+    Some(state::finding(FindingId::K3sAdvice, message, &place.command()))
 }
 
 fn unreadable(error: &CommandError) -> K3sReport {

@@ -1,6 +1,6 @@
 //! Decides what to restore, and tells the operator what that gains and loses.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use bramble_core::backup::{
@@ -39,6 +39,8 @@ pub struct Candidate {
     pub rolls_forward: bool,
     /// The scheduled backup that `backup` comes from, if any.
     pub file: Option<BackupFile>,
+    /// The directory of k3s's snapshot, if that continues `file` and has taken its place.
+    pub k3s_copy: Option<PathBuf>,
     /// The revision and the time of the chosen state.
     pub state: DatedRevision,
     /// The same from the names of the related backups, damaged or not.

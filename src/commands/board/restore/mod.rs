@@ -39,10 +39,10 @@ use std::fs;
 use bramble_core::backup::{BackupFile, Destination, Identities, Source, Staging, scratch_dir};
 use bramble_core::escape::shell_word;
 
-use super::machine::disks;
 use super::model::board::Board;
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
+use super::model::saved_states;
 use super::model::service::Service;
 use super::model::service::encryption::Encryption;
 use super::model::volumes::awaited::Awaited;
@@ -54,9 +54,9 @@ use super::{follow, new_card, report};
 use crate::board::model::volumes::program as restic_program;
 use crate::board::steps::backups::k3s_copy;
 use crate::board::steps::service::ServiceSteps as _;
-use crate::board::steps::store::{inspect_store, lock_store};
-use crate::terminal::progress::with_progress;
-use crate::terminal::{CommandError, Plan, Question, Result, failure};
+use crate::board::steps::store::inspect_store;
+use crate::terminal::progress::{with_elapsed, with_progress};
+use crate::terminal::{CommandError, Plan, Question, Result};
 use candidate::Candidate;
 use facts::{Course, Listing, RestoreFacts};
 use revision::Traces;
@@ -214,35 +214,44 @@ fn choose(
     let prefer =
         |candidate| newer_copy::prefer(candidate, &listed, present, request, board, reader);
     let chosen = made?.map(prefer).transpose()?;
-    if let Some(chosen) = &chosen
-        && facts.is_new_card()
-    {
-        check_no_disk_is_ahead(chosen.state.revision, request, board.service()?)?;
+    if let Some(chosen) = &chosen {
+        check_is_furthest(chosen, &listed, request, facts, board.service()?)?;
     }
     Ok(chosen)
 }
 
-/// Fails if the store of an earlier card has survived on a disk, with writes beyond `revision`.
-fn check_no_disk_is_ahead(revision: i64, request: &RestoreArgs, service: &Service) -> Result<()> {
-    let Some(point) = disks::with_store() else { return Ok(()) };
-    let dir = point.join(disks::STORE_SUBDIRECTORY);
-    if fs::canonicalize(&service.config.data_dir).is_ok_and(|own| own == dir) {
-        return Ok(());
-    }
-    let (store, _lock) = lock_store(&dir, None)?;
-    let Some(store) = store.intact().filter(|store| store.is_alone() && store.revision > revision)
-    else {
-        return Ok(());
+/// Fails if later writes than those of `chosen` may be saved elsewhere: in a destination to which its
+/// backups have moved, or in an earlier card's store on a disk. `listed` has all backups of the source.
+fn check_is_furthest(
+    chosen: &Candidate,
+    listed: &[BackupFile],
+    request: &RestoreArgs,
+    facts: &RestoreFacts,
+    service: &Service,
+) -> Result<()> {
+    let revision = chosen.state.revision;
+    let anyway = match &chosen.k3s_copy {
+        Some(dir) => {
+            RestoreArgs { source: vec![dir.display().to_string()], member: None, ..request.clone() }
+                .command()
+        }
+        None => format!("{} --at {revision}", request.command()),
     };
-    let point = shell_word(&point);
-    let cause = format!(
-        "{point} has a store at revision {}, and the backups end at {revision}",
-        store.revision
-    );
-    Err(failure(cause).remedy(format!(
-        "Adopt that store with `sudo bramble disk {point}`. To restore the backups anyway, run `{} --at {revision}`",
-        request.command()
-    )))
+    let mut others = Vec::new();
+    if facts.is_new_card() {
+        let read = || saved_states::read_stores(&service.config.data_dir);
+        others = with_elapsed("Reading the disks", read)?;
+    }
+    // A damaged backup may follow the chosen one.
+    let last = chosen.file.as_ref().and_then(|file| {
+        listed.iter().rfind(|last| last.member == file.member && last.history() == file.history())
+    });
+    if let (Some(Destination::Directory(dir)), Some(last)) = (facts.source.destination(), last) {
+        others.extend(saved_states::backups_after(dir, last).map_err(|error| {
+            error.remedy(format!("The backups have moved. To restore these anyway, run `{anyway}`"))
+        })?);
+    }
+    saved_states::check_is_furthest(revision, others, &anyway)
 }
 
 /// Ends an interrupted restore that has already written the store.

@@ -79,6 +79,7 @@ pub fn prefer(
             return Ok(Candidate {
                 backup: Some(newer),
                 rolls_forward: false,
+                k3s_copy: Some(copy.dir),
                 state,
                 lines,
                 ..chosen

@@ -192,7 +192,7 @@ pub fn only_saved_state(board: &Board) -> Option<PathBuf> {
     };
     let is_only = !service.has_other_destination()
         && has_no_backups()
-        && disks::with_store().is_none()
+        && disks::with_stores().is_empty()
         && matches!(disks::newest_backup(|_| true), Ok(None));
     is_only.then_some(dir)
 }
