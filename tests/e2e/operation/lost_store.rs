@@ -203,6 +203,9 @@ fn system_restore_takes_a_newer_copy_and_no_other_store_replaces_it() {
     assert!(!is_copied(&site, "/registry/secrets/late"));
     let aside = format!("sudo bramble restore {DB}/bramble-backup.old-1");
     site.prints("bramble restore /mnt/usb", &["Nothing to restore", &aside]);
+    // The copy that an upgrade has set aside has the note of 0.10.0.
+    site.ok(&format!("sed -i /^Revision/d {DB}/bramble-backup.old-1/*.txt"));
+    site.prints("bramble restore /mnt/usb", &["the present store is the newest good state"]);
     site.ok(&format!("{} --yes", aside.trim_start_matches("sudo ")));
     assert_eq!(site.ok("bramble get /registry/secrets/late --print-value-only"), "1\n");
 }

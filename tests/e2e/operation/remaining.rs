@@ -142,3 +142,17 @@ fn system_slow_removed_board_keeps_access_only_for_a_running_server() {
     site.ok("bramble cluster revoke pi3 --ssh; bramble cluster remove pi3 --ssh");
     until("the revoked server to be refused", || (!can_read(3, installed)).then_some(()));
 }
+
+#[test]
+fn system_slow_rewind_advises_init_only_on_a_board_without_a_cluster() {
+    const RESTORE: &str = "bramble restore /mnt/usb/old.db.gz --yes";
+    let Some(site) = Start::Cluster.boot() else { return };
+    site.ok(
+        "bramble backup; cp $(ls /var/lib/bramble-backups/*.db.gz | tail -n 1) /mnt/usb/old.db.gz",
+    );
+    site.ok("bramble cluster remove pi2 --ssh");
+    let output = site.ok(RESTORE);
+    assert!(!output.contains("cluster init"), "{output}");
+    wipe_card(&site, 1);
+    site.prints(RESTORE, &[&format!("bramble cluster init {BOARDS} --ssh")]);
+}

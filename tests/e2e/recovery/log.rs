@@ -93,3 +93,17 @@ fn system_restore_at_a_moment_undoes_a_deletion() {
         assert!(board.revision() > seen);
     }
 }
+
+#[test]
+fn system_rewind_warns_if_the_log_is_not_sent_in_time() {
+    const REWIND: &str = "bramble restore --at 2 --dry-run";
+    const WARNING: &str = "the backups may lack the last two minutes";
+    let Some(board) = board_with_log("") else { return };
+    assert!(!board.ok(REWIND).contains(WARNING));
+    board.prints(
+        &format!(
+            "trap \"fsfreeze -u /mnt/usb\" EXIT; fsfreeze -f /mnt/usb; bramble put b 1; {REWIND}"
+        ),
+        &[WARNING],
+    );
+}

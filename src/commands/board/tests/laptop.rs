@@ -41,16 +41,17 @@ impl Laptop {
         outcome
     }
 
+    /// What `--ssh` finds for `command`.
+    pub fn survey(&self, command: &Command, boards: &Boards) -> Survey {
+        let mut inspect = |address: &str| boards.inspect(address);
+        explore(command.addresses(&self.directory), &self.directory, &mut inspect)
+    }
+
     fn try_run(&mut self, command: &Command, run: Run, boards: &mut Boards) -> Result<(), String> {
         if self.directory.ca.is_none() && !matches!(command, Command::Init(_) | Command::NewCa(_)) {
             return Err("no directory".into());
         }
-        let mut inspect = |address: &str| boards.inspect(address);
-        let survey = if run.has_ssh {
-            explore(command.addresses(&self.directory), &self.directory, &mut inspect)
-        } else {
-            Survey::new()
-        };
+        let survey = if run.has_ssh { self.survey(command, boards) } else { Survey::new() };
         let plan = plan(command, &self.directory, &survey).map_err(|error| error.to_string())?;
         let is_seen = |at: &usize| {
             survey

@@ -19,6 +19,7 @@ mod laptop;
 mod servers;
 
 use bramble_core::host::sim::{self, SimRandom};
+use bramble_core::net::tls::key_list::Fingerprint;
 
 use super::cluster::coordinator::facts::Survey;
 use super::cluster::coordinator::plan::{Command, plan};
@@ -241,6 +242,30 @@ fn cancelled_removal_leaves_the_keys_of_an_earlier_card_revoked() {
     let report = world.run(&Command::Sync(Vec::new())).unwrap_err();
     assert!(report.contains("pi2 gets no folder, because its card has revoked keys"), "{report}");
     assert!((0..2).all(|at| world.boards.running(at).unwrap().record.revoked.contains(&old_key)));
+}
+
+#[test]
+fn repeated_removal_waits_for_a_server_that_is_off() {
+    let remove = Command::Remove(vec!["pi2".into()]);
+    let mut world = World::new(&SimRandom::new(0));
+    world.run(&remove).unwrap();
+    let client_key = Fingerprint::of_key(b"the server's new key");
+    world.laptop.directory.record.issued.0.insert(client_key.clone(), "pi2".into());
+    world.boards.hosts[2].is_off = true;
+    let refusal = world.run(&remove).unwrap_err();
+    assert!(refusal.starts_with("cannot inspect pi2, whose keys may be in use"), "{refusal}");
+    assert!(!world.laptop.directory.record.revoked.contains(&client_key));
+}
+
+#[test]
+fn sync_advises_to_repeat_the_unfinished_add_of_a_removed_board() {
+    let mut world = World::new(&SimRandom::new(0));
+    world.run(&Command::Remove(vec!["pi2".into()])).unwrap();
+    world.begin(&Command::Add(vec![world.boards.board(2)]));
+    let sync = Command::Sync(Vec::new());
+    let survey = world.laptop.survey(&sync, &world.boards);
+    let notes = plan(&sync, &world.laptop.directory, &survey).unwrap().notes.concat();
+    assert!(notes.contains("run `bramble cluster add pi2=10.0.0.2 --ssh`"), "{notes}");
 }
 
 #[test]
