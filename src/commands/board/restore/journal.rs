@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use bramble_core::backup::{BackupFile, Source};
+use bramble_core::backup::{BackupFile, Destination, Source};
 use bramble_core::pending_file::sync_dir;
 use bramble_core::server::DatedRevision;
 
@@ -42,6 +42,13 @@ impl LastRestore {
     /// Whether the interrupted restore had the same `source`, and the same words for the state.
     pub fn resembles(&self, source: &Source, request: &RestoreArgs) -> bool {
         self.unfinished.as_ref().is_some_and(|last| last.label == label(source, request))
+    }
+
+    /// The path from which the interrupted restore has read, if `request` repeats its command line.
+    pub fn path_of(&self, request: &RestoreArgs) -> Option<&str> {
+        let last = self.unfinished.as_ref().filter(|last| last.arguments.line == request.command());
+        // The label ends with the flags that select a state.
+        last?.label.split(" --").next().filter(|place| !Destination::is_url(place))
     }
 
     /// The command that continues the interrupted restore. It asks for confirmation.
