@@ -142,14 +142,19 @@ impl Planner<'_> {
                     "it has had no card since its revocation. If it has one, run `bramble cluster replace {name} --ssh`"
                 )
             }
-            Some(card) if card.is_revoked_by(&directory.record) => {
-                let command = if self.members.is_empty() || self.is_member(name) {
-                    format!("revoke {name} --keep")
-                } else {
-                    format!("add {}", board.argument())
-                };
+            Some(card)
+                if card.is_revoked_by(&directory.record)
+                    && !self.members.is_empty()
+                    && !self.is_member(name) =>
+            {
                 format!(
-                    "its card has revoked keys. If it is yours, run `bramble cluster {command} --ssh`"
+                    "its card has revoked keys. If it is yours, run `bramble cluster add {} --ssh`",
+                    board.argument()
+                )
+            }
+            Some(card) if card.is_revoked_by(&directory.record) => {
+                format!(
+                    "its card has revoked keys. If it is yours, run `bramble cluster revoke {name} --keep --ssh`"
                 )
             }
             None if let Some(new) = self.other_address(name) => {
