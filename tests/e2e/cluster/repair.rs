@@ -149,6 +149,13 @@ fn repair_is_reported_keeps_the_files_and_is_limited() {
         let metrics = get(cluster.server(2), "/metrics").body;
         assert!(metrics.contains(&format!("\nbramble_corruptions_total {count}\n")), "{metrics}");
         assert!(metrics.contains("\nbramble_corruption_unrepaired 0\n"), "{metrics}");
+        // A repair's end is saved in the background. After an earlier kill, the next corruption
+        // would belong to the same incident.
+        until_slowly("the repair to be saved", || {
+            let saved = fs::read(data_dir.join("member/repair.json")).unwrap();
+            let record: serde_json::Value = serde_json::from_slice(&saved).unwrap();
+            record["incidents"][count - 1]["repair"].is_string().then_some(())
+        });
     }
     let status = get(cluster.server(2), "/status").body;
     assert!(
