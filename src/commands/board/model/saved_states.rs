@@ -105,14 +105,6 @@ pub fn read_stores(data_dir: &Path) -> Result<Vec<SavedState>> {
     Ok(states)
 }
 
-/// All stores on the disks, without their revisions. Reading one takes its lock, which would make a
-/// `disk` fail that runs meanwhile.
-pub fn unread_stores() -> Vec<SavedState> {
-    let unread =
-        |point| SavedState { place: Place::Store(point), revision: Err("not read".into()) };
-    disks::with_stores().into_iter().map(unread).collect()
-}
-
 /// The backups on the mounted disks, and those of their later destinations that this board can read.
 pub fn backups_on_disks() -> Result<Vec<SavedState>> {
     let mut states = Vec::new();

@@ -4,7 +4,7 @@ use bramble_core::escape::shell_word;
 use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::K3sReport;
 
-use crate::board::machine::access;
+use crate::board::machine::{access, disks};
 use crate::board::model::board::Board;
 use crate::board::model::k3s::facts::{K3sFacts, StoreKind};
 use crate::board::model::k3s::handover::{Handover, UNFINISHED};
@@ -148,10 +148,14 @@ fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
         let command = format!("{RESTORE} {}", shell_word(&dir));
         return Some(state::finding(FindingId::K3sAdvice, message, &command));
     }
-    // An unread store ranks first. `disk` reads it, and names any backups that are further.
-    let mut states = saved_states::unread_stores();
-    states.extend(saved_states::backups_on_disks().unwrap_or_default());
-    let place = saved_states::furthest(states)?.place.or_whole_disk();
+    // Reading a store takes its lock, which would make a concurrent `disk` fail. So a store is
+    // advised unread, and `disk` compares it with the backups.
+    let place = match disks::with_stores().into_iter().next() {
+        Some(point) => Place::Store(point),
+        None => {
+            saved_states::furthest(saved_states::backups_on_disks().ok()?)?.place.or_whole_disk()
+        }
+    };
     let message = match &place {
         Place::Store(_) => {
             "The store is empty, but a disk has one. If this is a new card, adopt that store."
