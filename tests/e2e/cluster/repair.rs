@@ -56,6 +56,12 @@ pub fn kill_and_ruin_wal(cluster: &mut Cluster, member: Id) {
     ruin_wal(&cluster.server(member).data_dir().join("member/wal"));
 }
 
+/// The repair log as it is on the disk.
+fn read_repair_log(server: &Server) -> serde_json::Value {
+    let path = server.data_dir().join("member/repair.json");
+    serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
+}
+
 /// Starts a corrupt member, and asserts that it serves again under a new id.
 #[track_caller]
 pub fn assert_is_replaced(cluster: &mut Cluster, member: Id) {
@@ -149,11 +155,10 @@ fn repair_is_reported_keeps_the_files_and_is_limited() {
         let metrics = get(cluster.server(2), "/metrics").body;
         assert!(metrics.contains(&format!("\nbramble_corruptions_total {count}\n")), "{metrics}");
         assert!(metrics.contains("\nbramble_corruption_unrepaired 0\n"), "{metrics}");
-        // A repair's end is saved in the background. After an earlier kill, the next corruption
-        // would belong to the same incident.
+        // The end of a repair is saved in the background. If the member were killed before that,
+        // the next corruption would count as the same incident.
         until_slowly("the repair to be saved", || {
-            let saved = fs::read(data_dir.join("member/repair.json")).unwrap();
-            let record: serde_json::Value = serde_json::from_slice(&saved).unwrap();
+            let record = read_repair_log(cluster.server(2));
             record["incidents"][count - 1]["repair"].is_string().then_some(())
         });
     }
@@ -214,7 +219,6 @@ fn repair_resumes_after_a_kill_at_each_step() {
     let mut cluster = cluster_with_value(&[]);
     kill_and_ruin_wal(&mut cluster, 2);
     let interrupter = Interrupter::new();
-    let repair_log = cluster.server(2).data_dir().join("member/repair.json");
     let kill_count =
         |cluster: &Cluster| cluster.server(2).log().matches("killed after the rename").count();
     let mut new_ids = Vec::new();
@@ -238,8 +242,7 @@ fn repair_resumes_after_a_kill_at_each_step() {
                 kills + 1,
                 "the member exited before the rename to {renamed}"
             );
-            let record: serde_json::Value =
-                serde_json::from_slice(&fs::read(&repair_log).unwrap()).unwrap();
+            let record = read_repair_log(cluster.server(2));
             let replacement = &record["replacement"];
             replacement["new_id"].as_u64().filter(|_| replacement["stage"] == stage)
         }));
