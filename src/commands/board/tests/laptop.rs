@@ -41,7 +41,7 @@ impl Laptop {
         outcome
     }
 
-    /// What `--ssh` finds for `command`.
+    /// Inspects the boards as `command` does with `--ssh`.
     pub fn survey(&self, command: &Command, boards: &Boards) -> Survey {
         let mut inspect = |address: &str| boards.inspect(address);
         explore(command.addresses(&self.directory), &self.directory, &mut inspect)
