@@ -83,6 +83,22 @@ fn system_slow_killed_restore_continues() {
 }
 
 #[test]
+fn system_rerun_reads_the_source_of_the_failed_restore() {
+    const RESTORE: &str = "bramble restore \"/mnt/usb/a --b\" --no-resume --yes";
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble backup /mnt/usb; mkdir \"/mnt/usb/a --b\"; cp -a /mnt/usb/bramble \"/mnt/usb/a --b\"");
+    board.ok("bramble put b 1; bramble backup");
+    board.reinstall();
+    board.ok("systemctl stop bramble; mount -t tmpfs -o size=4k none /var/lib/bramble");
+    board.run(RESTORE).failure(1, "cannot write the new store");
+    // The argument alone would now lead to these later backups, of another store.
+    board.ok("touch \"/mnt/usb/a --b/other-000001-20260601T000000Z-rev9.db.gz\"");
+    board.ok("mount -o remount,size=200m /var/lib/bramble");
+    board.prints(RESTORE, &["Restoring: /mnt/usb/a --b/bramble/"]);
+    assert_eq!(board.keys(), "a");
+}
+
+#[test]
 fn system_restore_that_keeps_failing_bumps_once() {
     let Some(board) = Board::boot() else { return };
     board.ok(

@@ -60,11 +60,10 @@ impl RestoreFacts {
         let service = board.service()?;
         service.check_disk_is_mounted()?;
         let journal = LastRestore::read();
-        // Since an interrupted run, the named disk may have got later backups in another directory.
-        let mut source = source::resolve(request.source(), service).or_else(|error| {
-            let place = journal.path_of(request);
-            place.and_then(|place| source::resolve(Some(place), service).ok()).ok_or(error)
-        })?;
+        let mut source = match journal.source_of(request) {
+            Some(source) => source,
+            None => source::resolve(request.source(), service)?,
+        };
         source.check(&request.to_selection()).map_err(misuse)?;
         let has_log = service.config.backups.as_ref().is_some_and(|set| set.log_interval.is_some());
         // The log may be two minutes behind the moment.

@@ -9,13 +9,14 @@
 use std::path::Path;
 
 use bramble_core::backup::{BackupFile, Destination, Source};
+use bramble_core::config::lossless;
 use bramble_core::pending_file::sync_dir;
 use bramble_core::server::DatedRevision;
 
 use super::arguments::RestoreArgs;
 use crate::board::machine::folder;
 use crate::board::machine::paths::{RESTORE_DIR, RESTORE_REVISION, SALVAGE};
-use crate::board::model::journal::Replacement;
+use crate::board::model::journal::{LocalSource, Replacement};
 use crate::terminal::Result;
 
 /// The record of the last restore.
@@ -44,11 +45,19 @@ impl LastRestore {
         self.unfinished.as_ref().is_some_and(|last| last.label == label(source, request))
     }
 
-    /// The path from which the interrupted restore has read, if `request` repeats its command line.
-    pub fn path_of(&self, request: &RestoreArgs) -> Option<&str> {
-        let last = self.unfinished.as_ref().filter(|last| last.arguments.line == request.command());
-        // The label ends with the flags that select a state.
-        last?.label.split(" --").next().filter(|place| !Destination::is_url(place))
+    /// The source of the interrupted restore, if `request` repeats its command line and names one.
+    /// That name may lead elsewhere by now, as when a disk has got backups in another directory.
+    pub fn source_of(&self, request: &RestoreArgs) -> Option<Source> {
+        let last = self.unfinished.as_ref()?;
+        if request.source.is_empty() || last.arguments.line != request.command() {
+            return None;
+        }
+        let directory = |text| Destination::Directory(lossless::path(text));
+        Some(match last.source.as_ref()? {
+            LocalSource::Scheduled(dir) => Source::Scheduled(directory(dir)),
+            LocalSource::File { dir, name } => Source::File(directory(dir), name.clone()),
+            LocalSource::Store(dir) => Source::Store(lossless::path(dir)),
+        })
     }
 
     /// The command that continues the interrupted restore. It asks for confirmation.
@@ -80,6 +89,7 @@ pub fn begin(
         arguments: request.to_arguments(),
         yes: request.yes,
         label: label(source, request),
+        source: to_local(source),
         backup: file.map(|file| file.name.clone()),
     };
     replacement.save()
@@ -92,6 +102,20 @@ pub fn restored_file() -> Option<BackupFile> {
 
 fn label(source: &Source, request: &RestoreArgs) -> String {
     format!("{source}{}", request.selection())
+}
+
+fn to_local(source: &Source) -> Option<LocalSource> {
+    let encode = |path: &Path| lossless::encode(path.as_os_str().as_encoded_bytes());
+    match source {
+        Source::Scheduled(Destination::Directory(dir)) => Some(LocalSource::Scheduled(encode(dir))),
+        Source::File(Destination::Directory(dir), name) => {
+            Some(LocalSource::File { dir: encode(dir), name: name.clone() })
+        }
+        Source::Store(dir) => Some(LocalSource::Store(encode(dir))),
+        Source::Scheduled(Destination::Bucket(_))
+        | Source::File(Destination::Bucket(_), _)
+        | Source::Stream(_) => None,
+    }
 }
 
 /// Removes a salvage that no longer stands for the old store.

@@ -41,6 +41,7 @@ pub fn replacement() -> Option<Replacement> {
         arguments: parse(line.trim_suffix(" --yes")),
         yes: line.ends_with(" --yes"),
         label: fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default(),
+        source: None,
         backup: fs::read_to_string(RESTORE_BACKUP).ok().filter(|name| !name.is_empty()),
     })
 }

@@ -79,8 +79,19 @@ pub struct Replacement {
     pub yes: bool,
     /// Its source, as reports name it, and the flags that select a state.
     pub label: String,
+    /// The source that its argument has led to. A bucket has none, because its URL is unambiguous.
+    pub source: Option<LocalSource>,
     /// The name of the scheduled backup that it has chosen, if any.
     pub backup: Option<String>,
+}
+
+/// A resolved source of a restore. Each path is in the encoding of `config::lossless`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LocalSource {
+    Scheduled(String),
+    File { dir: String, name: String },
+    Store(String),
 }
 
 impl Arguments {
@@ -186,7 +197,9 @@ mod tests {
             |key: &str| fixture.lines().find_map(|line| line.strip_prefix(key)).unwrap().trim();
         assert!(read_and_written::<Arguments>(entry("backup")).is_private);
         assert_eq!(read_and_written::<Arguments>(entry("undo")).since, Some(41));
-        assert!(read_and_written::<Replacement>(entry(REPLACEMENT)).yes);
+        let replacement = read_and_written::<Replacement>(entry(REPLACEMENT));
+        assert!(replacement.yes);
+        assert_eq!(replacement.source, Some(LocalSource::Scheduled("/mnt/usb/bramble".into())));
         assert_eq!(read_and_written::<SwitchRecord>(entry(SWITCH)).copy, Some(7));
     }
 }
