@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use bramble_core::backup::{
-    Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester,
-    RestoreOptions, Restored, Selection, Source, restore, scratch_dir,
+    Answer, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester,
+    RestoreOptions, Restored, Selection, Source, Timeline, restore, scratch_dir,
 };
 use bramble_core::config::{Config, lossless};
 use bramble_core::error::Fault;
@@ -14,6 +14,7 @@ use super::flags::CommandLine;
 use super::session::given_endpoints;
 use crate::board::model::backups::readable_destination;
 use crate::board::model::board::Board;
+use crate::board::model::saved_states;
 use crate::board::operation::check_target;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, misuse, wrap_for};
@@ -75,6 +76,7 @@ impl Named {
 
     /// Opens the state, and prints its warnings and how it was chosen.
     fn open(&self, options: ReadOptions<'_>) -> Result<Backup, Fault> {
+        self.check_has_not_moved(options.identities)?;
         let (mut backup, lines) = with_progress(|progress| {
             self.source.open(&self.selection, &self.requester, options, progress)
         })?;
@@ -83,6 +85,26 @@ impl Named {
             eprintln_lossy!("{}", escape::text(&line));
         }
         Ok(backup)
+    }
+
+    /// Fails if the backups have moved on before the selected state, which another destination may have.
+    fn check_has_not_moved(&self, identities: &Identities) -> Result<(), Fault> {
+        let Source::Scheduled(destination @ Destination::Directory(_)) = &self.source else {
+            return Ok(());
+        };
+        let timeline = Timeline::list(destination, self.selection.member.as_deref(), identities)?;
+        // Opening the source reports any other answer.
+        let Answer::Chosen(choice) = timeline.choose(&self.selection, &self.requester) else {
+            return Ok(());
+        };
+        let revision = choice.end().revision;
+        saved_states::check_is_furthest(
+            revision,
+            saved_states::backups_after(destination, &choice),
+            |_| "name those backups instead".into(),
+            &format!("use `--at {revision}`"),
+        )
+        .map_err(|refusal| Fault::new(refusal.to_string()))
     }
 
     /// Creates the data directory of `config`.

@@ -1,6 +1,7 @@
 //! `bramble disk`. The disks are in memory, so each change needs `--yes`.
 
 use super::{Board, TOKEN};
+use crate::support::skipped;
 
 #[test]
 fn system_disk_moves_the_store_and_a_new_card_adopts_it() {
@@ -64,6 +65,43 @@ fn system_new_card_takes_the_furthest_of_a_log_and_a_disk() {
     board.run("bramble restore /mnt/usb --yes").failure(1, "`sudo bramble disk /mnt/ssd`");
     board.ok("bramble disk /mnt/ssd --yes");
     assert_eq!(board.keys(), "a b c");
+}
+
+#[test]
+fn system_new_card_takes_no_unreadable_directory_for_an_empty_one() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("mkdir /mnt/ssd; mount -t tmpfs /dev/sdx1 /mnt/ssd; bramble put a 1; bramble backup /mnt/usb");
+    board.ok("systemctl stop bramble; cp -a /var/lib/bramble/. /mnt/ssd/bramble-store");
+    board.reinstall();
+    board.ok("ln -s bramble /mnt/ssd/bramble; ln -s bramble-store /mnt/usb/bramble-store");
+    board.run("bramble disk /mnt/ssd --yes").failure(1, "/mnt/ssd/bramble may be later");
+    board.ok("rm /mnt/ssd/bramble; mv /mnt/ssd/bramble-store /mnt/ssd/away; ln -s bramble-store /mnt/ssd/bramble-store");
+    board.run("bramble restore /mnt/usb --yes").failure(1, "the store on /mnt/ssd may be later");
+
+    // Without these capabilities, root cannot list the directory, as on a share.
+    let squashed = "setpriv --bounding-set=-dac_override,-dac_read_search bramble";
+    board.ok("rm /mnt/*/bramble-store; mv /mnt/ssd/away /mnt/ssd/bramble-store; mkdir -m 0 /mnt/usb/lost+found");
+    board.prints(&format!("{squashed} disk /mnt/ssd --dry-run"), &["Adopting", "/mnt/usb/bramble"]);
+}
+
+#[test]
+fn system_slow_disk_takes_no_hung_mount_for_an_empty_one() {
+    let Some(board) = Board::boot() else { return };
+    if board.run("command -v ntfs-3g").code != Some(0) {
+        return skipped("install ntfs-3g");
+    }
+    board.ok(
+        "mkdir /mnt/ssd; mount -t tmpfs none /mnt/ssd; bramble put a 1; systemctl stop bramble",
+    );
+    board.ok("cp -a /var/lib/bramble/. /mnt/ssd/bramble-store");
+    board.reinstall();
+    board.ok("truncate -s 10M image; mkntfs -qFf image; mkdir /mnt/nas");
+    let hang = "ntfs-3g -o no_detach image /mnt/nas >/dev/null 2>&1 & driver=$!; \
+                until grep -q /mnt/nas /proc/mounts; do sleep 0.1; done; ls /mnt/nas; \
+                trap \"kill -CONT $driver\" EXIT; kill -STOP $driver";
+    board
+        .run(&format!("{hang}; bramble disk /mnt/ssd --yes"))
+        .failure(1, "/mnt/nas may be later (its mount has not responded)");
 }
 
 #[test]

@@ -93,6 +93,43 @@ fn system_restore_of_an_abandoned_directory_names_the_next_destination() {
 }
 
 #[test]
+fn system_every_reader_of_an_abandoned_directory_refuses_a_later_state() {
+    const LATER: &str = "revision 3 is saved in the backups in /mnt/new/bramble";
+    let Some(board) = Board::boot() else { return };
+    board
+        .ok("new-disk /mnt/new; bramble put a 1; bramble backup /mnt/usb; bramble backup /mnt/new");
+    board.ok("bramble put b 1; bramble backup; sleep 2");
+    board.prints("bramble restore /mnt/usb", &["Nothing to restore"]);
+    board.reinstall();
+    for command in [
+        "restore /mnt/usb --yes --at 3",
+        "restore /mnt/usb --yes --at 0s",
+        "restore /mnt/usb --yes --history 1",
+        "snapshot status /mnt/usb",
+        "snapshot restore /mnt/usb --at 0s --data-dir copy",
+        "registry get pods shop/web --backup /mnt/usb --at 0s",
+    ] {
+        board.run(&format!("bramble {command}")).failure(1, LATER);
+    }
+    board.ok("test ! -e copy/member; bramble snapshot status /mnt/usb --at 2");
+    let instead = "bramble restore /mnt/new/bramble --no-resume --at 3";
+    board.run("bramble restore /mnt/usb --at 3 --no-resume --yes").failure(1, instead);
+    board.ok(&format!("{instead} --yes"));
+    assert_eq!(board.keys(), "a b");
+}
+
+#[test]
+fn system_old_image_of_a_card_is_not_the_newest_after_a_move() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("new-disk /mnt/new; bramble put a 1; bramble backup /mnt/usb; systemctl stop bramble");
+    board.ok("cp -a /var/lib/bramble image; systemctl start bramble; bramble backup /mnt/new");
+    board.ok("bramble put b 1; bramble backup; systemctl stop bramble; rm -r /var/lib/bramble/*");
+    board.ok("cp -a image/. /var/lib/bramble; grep -rl /mnt/new /etc | xargs sed -i s,/mnt/new,/mnt/usb,g");
+    board.ok("systemctl daemon-reload");
+    board.run("bramble restore --yes").failure(1, "`sudo bramble restore /mnt/new/bramble`");
+}
+
+#[test]
 fn system_restore_never_repeats_a_revision_and_can_be_undone() {
     let Some(board) = Board::boot() else { return };
     board.ok("bramble put a 1; bramble snapshot save a.db; bramble put b 1");

@@ -166,8 +166,12 @@ impl DiskArgs {
         if self.keep.is_some() {
             return Ok(());
         }
-        let anyway = format!("{} --keep disk", self.command());
-        saved_states::check_is_furthest(store.revision, saved_states::backups_on_disks()?, &anyway)
+        saved_states::check_is_furthest(
+            store.revision,
+            saved_states::backups_on_disks(&|_| true)?,
+            |place| format!("run `{}`", place.command()),
+            &format!("run `{} --keep disk`", self.command()),
+        )
     }
 
     fn decide(&self, present: &Store, disk: &Store, was_moving: bool) -> Result<DiskAction> {

@@ -1,12 +1,20 @@
 //! Finds backups and stores on the mounted disks and shares.
+//!
+//! A mount that hangs, or a directory that cannot be listed, may have either. The results name it,
+//! with the cause.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bramble_core::backup::{BackupFile, backups_below, run_until_hung};
+use bramble_core::backup::{
+    BackupFile, Chain, Destination, SUBDIRECTORY, access_path, run_until_hung,
+};
 use bramble_core::data_dir::DataDir;
+use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::host::Mount;
+use rustix::io::Errno;
 
 use super::mounts::{MOUNT_PARENTS, Mounts};
 use crate::terminal::Result;
@@ -14,44 +22,171 @@ use crate::terminal::Result;
 /// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
 pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
-pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most directories at the top of a disk that are searched, besides the [`SUBDIRECTORY`].
+const MAX_DIRECTORIES: usize = 200;
 
-/// The newest of the wanted backups, with its directory.
-pub fn newest_backup(
-    is_wanted: impl Fn(&BackupFile) -> bool,
-) -> Result<Option<(PathBuf, BackupFile)>> {
-    let found = backups()?.into_iter().filter(|(_, backup)| is_wanted(backup));
-    Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
+/// A full backup and its log.
+pub struct ListedBackup {
+    pub file: BackupFile,
+    /// The highest revision of both, or why the log cannot be listed.
+    pub revision: Result<i64, String>,
 }
 
-/// The mount points of the disks with a store that `bramble disk` has put there.
-pub fn with_stores() -> Vec<PathBuf> {
-    let has_store =
-        |mount: &Mount| DataDir::at(&mount.point.join(STORE_SUBDIRECTORY)).snap.is_dir();
+/// The backups in one directory, or why it cannot be listed.
+pub type Listing = Result<Vec<ListedBackup>, String>;
+
+/// The mount points of the disks with a store that `bramble disk` has put there. Those that cannot
+/// be searched have an error.
+pub fn with_stores() -> Result<BTreeMap<PathBuf, Result<(), String>>> {
     // Pods can write to their volumes, which are mounted below the kubelet's directory.
-    let is_disk = |mount: &Mount| {
-        mount.source.starts_with("/dev/") && !mount.point.starts_with("/var/lib/kubelet")
+    let points = mount_points(|mount| {
+        mount.source.starts_with("/dev/")
+            && !mount.point.starts_with("/var/lib/kubelet")
+            && !mount.is_remote()
+    })?;
+    let has_store = |point: &Path| {
+        let dir = point.join(STORE_SUBDIRECTORY);
+        Ok(is_present(&dir)? && is_present(&DataDir::at(&dir).snap)?)
     };
-    let mounts = Mount::current().into_iter().flatten();
-    let disks = mounts.filter(|mount| is_disk(mount) && !mount.is_remote() && has_store(mount));
-    disks.map(|mount| mount.point).collect()
+    let found = in_parallel(&points, has_store).filter(|(_, has_store)| *has_store != Ok(false));
+    Ok(found.map(|(point, has_store)| (point, has_store.map(drop))).collect())
 }
 
-/// The backups near the top of each disk and share, with their directories.
-pub fn backups() -> Result<Vec<(PathBuf, BackupFile)>> {
-    let is_disk = |mount: &Mount| {
+/// The directories near the top of each disk and share that have backups, or cannot be listed.
+pub fn backups() -> Result<BTreeMap<PathBuf, Listing>> {
+    let points = mount_points(|mount| {
         let is_storage = mount.source.starts_with("/dev/") || mount.is_remote();
         // Pods can write to their volumes, which are mounted below /var/lib.
         let is_system = mount.point.parent().is_none()
             || ["/var/lib", "/proc", "/run"].iter().any(|dir| mount.point.starts_with(dir));
         is_storage && !is_system
             || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
+    })?;
+    let all = points.clone();
+    let mut found = BTreeMap::new();
+    for (point, searched) in in_parallel(&points, move |point| search(point, &all)) {
+        found.extend(searched.unwrap_or_else(|why| BTreeMap::from([(point, Err(why))])));
+    }
+    Ok(found)
+}
+
+/// The backups in `dir`. A missing directory is an error, because its disk may be unplugged.
+pub fn backups_in(dir: &Path) -> Listing {
+    in_parallel(&BTreeSet::from([dir.to_owned()]), list).next().expect("each path has a result").1
+}
+
+fn mount_points(is_wanted: fn(&Mount) -> bool) -> Result<BTreeSet<PathBuf>> {
+    Ok(Mounts::current()?.0.into_iter().filter(is_wanted).map(|mount| mount.point).collect())
+}
+
+/// Runs `read` on each of `paths`. One that hangs, or gets no thread, yields an error.
+fn in_parallel<T: Send + 'static>(
+    paths: &BTreeSet<PathBuf>,
+    read: impl Fn(&Path) -> Result<T, Fault> + Clone + Send + 'static,
+) -> impl Iterator<Item = (PathBuf, Result<T, String>)> {
+    let reads = paths.iter().cloned().map(|path| {
+        let read = read.clone();
+        move || (path.clone(), read(&path).map_err(|fault| fault.to_string()))
+    });
+    let mut results = BTreeMap::from_iter(run_until_hung(reads, SEARCH_TIMEOUT).flatten());
+    for path in paths {
+        results.entry(path.clone()).or_insert_with(|| Err("its mount has not responded".into()));
+    }
+    results.into_iter()
+}
+
+/// Lists `top`, its directories, and the [`SUBDIRECTORY`] of each. It does not go deeper, because
+/// callers trust the result, and Pods may have their volumes there. Each of the mount `points` has
+/// its own search.
+fn search(top: &Path, points: &BTreeSet<PathBuf>) -> Result<BTreeMap<PathBuf, Listing>, Fault> {
+    let mut found = BTreeMap::new();
+    if !is_present(top)? {
+        return Ok(found);
+    }
+    let mut dirs = BTreeSet::from([top.to_owned()]);
+    dirs.extend(access_path(top, subdirectories).at("list", top)?);
+    dirs.retain(|dir| dir == top || !points.contains(dir));
+    let nested = Vec::from_iter(dirs.iter().map(|dir| dir.join(SUBDIRECTORY)));
+    dirs.extend(nested.into_iter().filter(|dir| !points.contains(dir)));
+    for dir in dirs {
+        let listing = match is_present(&dir) {
+            Ok(false) => continue,
+            Ok(true) => list(&dir),
+            Err(fault) => Err(fault),
+        };
+        if !listing.as_ref().is_ok_and(Vec::is_empty) {
+            found.insert(dir, listing.map_err(|fault| fault.to_string()));
+        }
+    }
+    Ok(found)
+}
+
+/// The entries of `dir` that are directories, or links that may lead to one.
+fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut dirs = Vec::new();
+    for entry in dir.read_dir()? {
+        let entry = entry?;
+        if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
+            dirs.push(entry.path());
+        }
+        if dirs.len() == MAX_DIRECTORIES {
+            break;
+        }
+    }
+    Ok(dirs)
+}
+
+fn list(dir: &Path) -> Result<Vec<ListedBackup>, Fault> {
+    let destination = Destination::Directory(dir.to_owned());
+    let with_log = |file| {
+        let revision = Chain::list(&destination, &file).map(|chain| chain.highest_revision());
+        ListedBackup { file, revision: revision.map_err(|fault| fault.to_string()) }
     };
-    let searches = Mounts::current()?
-        .0
-        .into_iter()
-        .filter(is_disk)
-        .map(|mount| move || backups_below(&mount.point));
-    // A mount that gets no thread, or answers too late, counts as having no backups.
-    Ok(run_until_hung(searches, SEARCH_TIMEOUT).flat_map(io::Result::unwrap_or_default).collect())
+    Ok(destination.backups()?.into_iter().map(with_log).collect())
+}
+
+/// Whether `dir` is a directory that Bramble can have written to. Fails if that is unknown.
+fn is_present(dir: &Path) -> Result<bool, Fault> {
+    let Err(error) = access_path(dir, |dir| dir.read_dir().map(drop)) else { return Ok(true) };
+    let is_own = || {
+        (dir.ends_with(SUBDIRECTORY) || dir.ends_with(STORE_SUBDIRECTORY))
+            && access_path(dir, Path::symlink_metadata).is_ok()
+    };
+    match Errno::from_io_error(&error) {
+        Some(Errno::NOENT | Errno::NOTDIR) => Ok(false),
+        // A share's `lost+found`, another user's FUSE mount or a broken link.
+        Some(Errno::ACCESS | Errno::PERM | Errno::LOOP) if !is_own() => Ok(false),
+        _ => Err(Fault::io("list", dir, &error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn search_names_the_backups_and_an_unreadable_directory_of_bramble() {
+        let disk = tempfile::tempdir().unwrap();
+        let top = disk.path();
+        for dir in ["", "a", "b/bramble", "c/too-deep", "mounted"] {
+            fs::create_dir_all(top.join(dir)).unwrap();
+            fs::write(top.join(dir).join("pi-000001-20270101T000000Z-rev2.db.gz"), "").unwrap();
+        }
+        for name in ["bramble", "foreign"] {
+            symlink(name, top.join(name)).unwrap();
+        }
+        let found = search(top, &BTreeSet::from([top.to_owned(), top.join("mounted")])).unwrap();
+        let counts = Vec::from_iter(found.iter().map(|(dir, listing)| {
+            let name = dir.strip_prefix(top).unwrap().to_str().unwrap();
+            (name, listing.as_ref().ok().map(Vec::len))
+        }));
+        assert_eq!(
+            counts,
+            [("", Some(1)), ("a", Some(1)), ("b/bramble", Some(1)), ("bramble", None)]
+        );
+    }
 }

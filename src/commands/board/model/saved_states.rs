@@ -1,25 +1,28 @@
 //! Finds the stores and the backups from which a board could continue, and ranks them for `disk`,
-//! `restore` and the status.
+//! the status and every command that opens a backup.
 //!
 //! The highest revision wins, including those in the backups' logs. Backups of every name count,
 //! because the board may have been renamed. A state whose revision is unknown may be the furthest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{
-    BackupFile, Destination, SUBDIRECTORY, has_moved_backups, is_missing, run_until_hung,
+    At, BackupFile, Choice, Destination, SUBDIRECTORY, has_moved_backups, is_missing,
 };
-use bramble_core::error::Fault;
 use bramble_core::escape::{shell_argument, shell_word};
 use bramble_core::pending_file::parent;
 
 use super::backups::moved;
-use crate::board::machine::disks::{self, SEARCH_TIMEOUT, STORE_SUBDIRECTORY};
+use crate::board::machine::disks::{self, ListedBackup, Listing, STORE_SUBDIRECTORY};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::Store;
 use crate::terminal::{Result, failure};
+
+/// Selects the backups that count.
+type Filter<'a> = &'a dyn Fn(&BackupFile) -> bool;
 
 /// A store or a set of backups, with its progress.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,8 +37,28 @@ pub struct SavedState {
 pub enum Place {
     /// The mount point of a disk with a store.
     Store(PathBuf),
-    /// The path or URL of backups, and a member that has written them.
-    Backups { location: String, member: String },
+    /// The path or URL of backups, and the one that reaches furthest, if they can be listed.
+    Backups { location: String, last: Option<BackupFile> },
+}
+
+impl SavedState {
+    /// The backups at `location`, of which nothing is known.
+    fn unreadable(location: String, why: String) -> SavedState {
+        SavedState { place: Place::Backups { location, last: None }, revision: Err(why) }
+    }
+
+    /// The highest revision that the state may have.
+    fn rank(&self) -> i64 {
+        *self.revision.as_ref().unwrap_or(&i64::MAX)
+    }
+
+    /// The backup that reaches furthest, if this is a set of backups that can be listed.
+    pub fn last_backup(&self) -> Option<&BackupFile> {
+        match &self.place {
+            Place::Backups { last, .. } => last.as_ref(),
+            Place::Store(_) => None,
+        }
+    }
 }
 
 impl Place {
@@ -52,10 +75,10 @@ impl Place {
     /// This place, or its disk if the backups have moved deeper into that. The restore of the disk
     /// names both directories.
     pub fn or_whole_disk(self) -> Place {
-        let Place::Backups { location, member } = &self else { return self };
+        let Place::Backups { location, last } = &self else { return self };
         let dir = Path::new(location);
         if dir.ends_with(SUBDIRECTORY) && has_moved_backups(parent(dir)) {
-            Place::Backups { location: parent(dir).display().to_string(), member: member.clone() }
+            Place::Backups { location: parent(dir).display().to_string(), last: last.clone() }
         } else {
             self
         }
@@ -64,118 +87,155 @@ impl Place {
 
 /// The state that loses the fewest writes. The first of equal ones wins.
 pub fn furthest(states: Vec<SavedState>) -> Option<SavedState> {
-    states.into_iter().rev().max_by_key(|state| *state.revision.as_ref().unwrap_or(&i64::MAX))
+    states.into_iter().rev().max_by_key(SavedState::rank)
 }
 
-/// Fails if one of the `others` may have writes beyond the `chosen` revision. `anyway` is the
-/// command that overrules this.
-pub fn check_is_furthest(chosen: i64, others: Vec<SavedState>, anyway: &str) -> Result<()> {
+/// Fails if one of the `others` may have writes beyond the `chosen` revision. `instead` tells the
+/// owner how to use that one, and `anyway` how to overrule this. Both begin with a verb.
+pub fn check_is_furthest(
+    chosen: i64,
+    others: Vec<SavedState>,
+    instead: impl FnOnce(&Place) -> String,
+    anyway: &str,
+) -> Result<()> {
     let Some(SavedState { place, revision }) = furthest(others) else { return Ok(()) };
     let other = match &place {
         Place::Store(point) => format!("the store on {}", point.display()),
         Place::Backups { location, .. } => format!("the backups in {location}"),
     };
-    let (cause, verb) = match revision {
+    let (cause, lead) = match revision {
         Ok(revision) if revision <= chosen => return Ok(()),
-        Ok(revision) => (format!("revision {revision} is saved in {other}"), "Run"),
-        Err(why) => (format!("{other} may be later ({why})"), "Correct that, and run"),
+        Ok(revision) => (format!("revision {revision} is saved in {other}"), "To use that,"),
+        Err(why) => (format!("{other} may be later ({why})"), "Correct that, and"),
     };
-    Err(failure(format!("the chosen state ends at revision {chosen}, and {cause}")).remedy(
-        format!(
-            "{verb} `{}`. If that state is lost or another cluster's, run `{anyway}`",
-            place.command()
-        ),
-    ))
+    let remedy =
+        format!("{lead} {}. If that state is lost or another cluster's, {anyway}", instead(&place));
+    Err(failure(format!("the chosen state ends at revision {chosen}, and {cause}")).remedy(remedy))
 }
 
-/// The intact stores of single members on the disks, apart from that in `data_dir`. A cluster's
-/// member gets the later writes from the others.
+/// The intact stores of single members on the disks, apart from that in `data_dir`, and those that
+/// cannot be read. A cluster's member gets the later writes from the others.
 pub fn read_stores(data_dir: &Path) -> Result<Vec<SavedState>> {
     let mut states = Vec::new();
-    for point in disks::with_stores() {
+    for (point, searched) in disks::with_stores()? {
         let dir = point.join(STORE_SUBDIRECTORY);
         if fs::canonicalize(data_dir).is_ok_and(|own| own == dir) {
             continue;
         }
-        let (store, _lock) = Store::lock(&dir, None)?;
-        if let Some(store) = store.intact().filter(|store| store.is_alone()) {
-            states.push(SavedState { place: Place::Store(point), revision: Ok(store.revision) });
-        }
-    }
-    Ok(states)
-}
-
-/// The backups on the mounted disks, and those of their later destinations that this board can read.
-pub fn backups_on_disks() -> Result<Vec<SavedState>> {
-    let mut states = Vec::new();
-    for (dir, backup) in BTreeMap::from_iter(disks::backups()?) {
-        let mut found = follow_moves(dir.display().to_string(), &backup.member).into_iter();
-        states.extend(found.next());
-        states.extend(found.filter(|state| state.revision.is_ok()));
-    }
-    Ok(states)
-}
-
-/// The backups in the destinations that have followed `dir`, where `last` ends their history.
-pub fn backups_after(dir: &Path, last: &BackupFile) -> Result<Vec<SavedState>> {
-    Ok(moved::read(dir, last)?.map_or_default(|location| follow_moves(location, &last.member)))
-}
-
-/// The backups at `location`, and then those at each destination to which they have moved.
-fn follow_moves(location: String, member: &str) -> Vec<SavedState> {
-    let mut states = Vec::new();
-    let mut seen = BTreeSet::new();
-    let mut next = Some(location);
-    while let Some(location) = next.take()
-        && seen.insert(location.clone())
-    {
-        let revision = match list_in_time(&location) {
-            Ok(None) => break,
-            Ok(Some(end)) => {
-                next = end.moved_to;
-                Ok(end.revision)
-            }
+        let read = || Store::lock(&dir, None).map_err(|fault| fault.cause().to_owned());
+        let revision = match searched.and_then(|()| read()) {
+            Ok((Store::Intact(store), _)) if store.is_alone() => Ok(store.revision),
+            Ok(_) => continue,
             Err(why) => Err(why),
         };
-        let place = Place::Backups { location, member: member.to_owned() };
-        states.push(SavedState { place, revision });
+        states.push(SavedState { place: Place::Store(point), revision });
+    }
+    Ok(states)
+}
+
+/// The wanted backups on the mounted disks, and those of their later destinations that this board can
+/// read. The latest date comes first, and so separates equal revisions.
+pub fn backups_on_disks(is_wanted: Filter<'_>) -> Result<Vec<SavedState>> {
+    let found = disks::backups()?;
+    let mut seen = BTreeSet::from_iter(found.keys().cloned());
+    let mut states = Vec::new();
+    for (dir, listing) in found {
+        let Some(End { state, moved_to }) = End::of(&dir, listing, is_wanted) else { continue };
+        states.push(state);
+        let later = follow_moves(moved_to, &mut seen, is_wanted);
+        states.extend(later.into_iter().filter(|state| state.revision.is_ok()));
+    }
+    states.sort_by_key(|state| Reverse(state.last_backup().map(|last| (last.time, last.sequence))));
+    Ok(states)
+}
+
+/// The destinations that may have a better answer than `choice`, because the backups have moved there
+/// from `destination` before the wanted state.
+pub fn backups_after(destination: &Destination, choice: &Choice<'_>) -> Vec<SavedState> {
+    let Destination::Directory(dir) = destination else { return Vec::new() };
+    let reached = choice.end().revision;
+    let wanted = match choice.at {
+        None => i64::MAX,
+        Some(At::Revision(revision)) => revision,
+        // Only the next revision's date can show that it follows the time.
+        Some(At::Time(_)) => reached.saturating_add(1),
+    };
+    // Later chains may exist, if the backups have returned.
+    let last = choice.history.0.iter().rfind(|chain| chain.full.revision <= wanted);
+    let Some(last) = last.filter(|last| last.highest_revision() < wanted) else {
+        return Vec::new();
+    };
+    let mut states = match moved::read(dir, &last.full) {
+        Ok(next) => follow_moves(next, &mut BTreeSet::from([dir.clone()]), &|_| true),
+        Err(fault) => vec![SavedState::unreadable(destination.to_string(), fault.to_string())],
+    };
+    if choice.at.is_some() {
+        // The furthest destination may begin after the moment.
+        states.retain(|state| state.rank() > reached);
+        states.truncate(1);
+    }
+    states
+}
+
+/// The backups at `next`, and then those at each destination to which they have moved. It ends at a
+/// place that it has `seen`.
+fn follow_moves(
+    mut next: Option<String>,
+    seen: &mut BTreeSet<PathBuf>,
+    is_wanted: Filter<'_>,
+) -> Vec<SavedState> {
+    let mut states = Vec::new();
+    while let Some(location) = next
+        && seen.insert(location.clone().into())
+    {
+        let dir = Path::new(&location);
+        let listing = if Destination::is_url(&location) {
+            Err("a bucket is read only if you name it, with its options and keys".into())
+        } else if dir == Path::new(DEFAULT_BACKUP_DIR) && is_missing(dir) {
+            // The default directory is lost with its card, and no mount brings it back.
+            break;
+        } else {
+            disks::backups_in(dir)
+        };
+        let Some(end) = End::of(dir, listing, is_wanted) else { break };
+        states.push(end.state);
+        next = end.moved_to;
     }
     states
 }
 
 /// The end of the backups in one directory.
 struct End {
-    revision: i64,
+    state: SavedState,
     moved_to: Option<String>,
 }
 
-fn list_in_time(location: &str) -> Result<Option<End>, String> {
-    if Destination::is_url(location) {
-        return Err("a bucket is read only if you name it, with its options and keys".into());
+impl End {
+    /// Returns `None` if `dir`, which has this `listing`, has no wanted backup.
+    fn of(dir: &Path, listing: Listing, is_wanted: Filter<'_>) -> Option<End> {
+        let location = dir.display().to_string();
+        let mut backups = match listing {
+            Ok(backups) => backups,
+            Err(why) => {
+                return Some(End { state: SavedState::unreadable(location, why), moved_to: None });
+            }
+        };
+        backups.retain(|backup| is_wanted(&backup.file));
+        let known = |backup: &ListedBackup| backup.revision.clone().unwrap_or(backup.file.revision);
+        let last = backups.iter().max_by_key(|backup| known(backup))?;
+        let moved_to = moved::read(dir, &last.file).map_err(|fault| fault.to_string());
+        let mut errors = backups.iter().filter_map(|backup| backup.revision.as_ref().err());
+        let error = errors.next().or(moved_to.as_ref().err());
+        let revision = error.cloned().map_or(Ok(known(last)), Err);
+        let place = Place::Backups { location, last: Some(last.file.clone()) };
+        Some(End { state: SavedState { place, revision }, moved_to: moved_to.unwrap_or_default() })
     }
-    let dir = PathBuf::from(location);
-    match run_until_hung([move || list(&dir)], SEARCH_TIMEOUT).next() {
-        Some(Ok(end)) => end.map_err(|fault| fault.to_string()),
-        Some(Err(error)) => Err(error.to_string()),
-        None => Err("its mount does not respond".into()),
-    }
-}
-
-/// Returns `None` if `dir` has no backups.
-fn list(dir: &Path) -> Result<Option<End>, Fault> {
-    // The default directory is lost with its card, and no mount brings it back.
-    if dir == Path::new(DEFAULT_BACKUP_DIR) && is_missing(dir) {
-        return Ok(None);
-    }
-    let chains = Destination::Directory(dir.to_owned()).chains()?;
-    let Some(last) = chains.iter().max_by_key(|chain| chain.highest_revision()) else {
-        return Ok(None);
-    };
-    Ok(Some(End { revision: last.highest_revision(), moved_to: moved::read(dir, &last.full)? }))
 }
 
 #[cfg(test)]
 mod tests {
+    use bramble_core::backup::{Identities, Requester, Selection, Timeline};
+
     use super::*;
 
     fn store(revision: Result<i64, String>) -> SavedState {
@@ -183,20 +243,25 @@ mod tests {
     }
 
     fn backups(revision: Result<i64, String>) -> SavedState {
-        let place = Place::Backups { location: "/mnt/usb".into(), member: "pi".into() };
+        let place = Place::Backups { location: "/mnt/usb".into(), last: None };
         SavedState { place, revision }
     }
 
-    /// Creates `dir` with a backup at `revision`, and returns that backup's path.
+    /// Adds a backup at `revision` to `dir`, and returns its path. It is from that day of October 2026.
     fn write_backup(dir: &Path, revision: i64) -> PathBuf {
-        let path = dir.join(format!("pi-000001-20270101T000000Z-rev{revision}.db.gz"));
-        fs::create_dir(dir).unwrap();
-        fs::write(&path, "").unwrap();
-        path
+        let name = format!("pi-{revision:06}-202610{revision:02}T000000Z-rev{revision}.db.gz");
+        fs::create_dir_all(dir).unwrap();
+        fs::write(dir.join(&name), "").unwrap();
+        dir.join(name)
+    }
+
+    fn point(backup: PathBuf, dir: &Path) {
+        let text = format!("bramble-moved 1\n{}\n", dir.display());
+        fs::write(backup.with_added_extension("moved"), text).unwrap();
     }
 
     fn revisions_from(dir: &Path) -> Vec<Option<i64>> {
-        let states = follow_moves(dir.display().to_string(), "pi");
+        let states = follow_moves(Some(dir.display().to_string()), &mut BTreeSet::new(), &|_| true);
         states.into_iter().map(|state| state.revision.ok()).collect()
     }
 
@@ -217,19 +282,19 @@ mod tests {
 
     #[test]
     fn refusal_names_the_furthest_state() {
-        let check = |chosen| check_is_furthest(chosen, vec![store(Ok(6)), backups(Ok(7))], "force");
+        let others = || vec![store(Ok(6)), backups(Ok(7))];
+        let check = |chosen| check_is_furthest(chosen, others(), Place::command, "force");
         assert!(check(7).is_ok());
         let refusal = check(5).unwrap_err().to_string();
-        assert!(refusal.contains("Run `sudo bramble restore /mnt/usb`"), "{refusal}");
+        assert!(refusal.contains("To use that, sudo bramble restore /mnt/usb."), "{refusal}");
     }
 
     #[test]
     fn unreadable_log_leaves_the_revision_unknown() {
         let disk = tempfile::tempdir().unwrap();
         let dir = disk.path().join("bramble");
-        write_backup(&dir, 2);
+        let log = write_backup(&dir, 2).with_extension("").with_extension("log");
         assert_eq!(revisions_from(&dir), [Some(2)]);
-        let log = dir.join("pi-000001-20270101T000000Z-rev2.log");
         std::os::unix::fs::symlink(&log, &log).unwrap();
         assert_eq!(revisions_from(&dir), [None]);
     }
@@ -238,13 +303,38 @@ mod tests {
     fn moves_are_followed_to_a_missing_directory_and_around_a_circle_once() {
         let disk = tempfile::tempdir().unwrap();
         let [first, second] = ["first", "second"].map(|name| disk.path().join(name));
-        let point = |backup: PathBuf, dir: &Path| {
-            let text = format!("bramble-moved 1\n{}\n", dir.display());
-            fs::write(backup.with_added_extension("moved"), text).unwrap();
-        };
         point(write_backup(&first, 2), &second);
         assert_eq!(revisions_from(&first), [Some(2), None]);
         point(write_backup(&second, 3), &first);
         assert_eq!(revisions_from(&first), [Some(2), Some(3)]);
+    }
+
+    #[test]
+    fn move_matters_only_for_a_state_that_the_directory_lacks() {
+        let disk = tempfile::tempdir().unwrap();
+        let [first, second, third] = ["1", "2", "3"].map(|name| disk.path().join(name));
+        write_backup(&first, 2);
+        point(write_backup(&first, 4), &second);
+        point(write_backup(&second, 6), &third);
+        write_backup(&third, 8);
+        let later = |at: Option<&str>| {
+            let destination = Destination::Directory(first.clone());
+            let timeline = Timeline::list(&destination, None, &Identities::default()).unwrap();
+            let selection =
+                Selection { at: at.map(|at| at.parse().unwrap()), ..Selection::default() };
+            let choice = timeline.choose_or_refuse(&selection, &Requester::default()).unwrap();
+            Vec::from_iter(backups_after(&destination, &choice).iter().map(SavedState::rank))
+        };
+        assert_eq!(later(None), [6, 8]);
+        for has_returned in [false, true] {
+            for at in ["3", "4", "2026-10-03T00:00:00Z"] {
+                assert_eq!(later(Some(at)), [0; 0], "{at} {has_returned}");
+            }
+            for at in ["6", "2026-10-07T00:00:00Z"] {
+                assert_eq!(later(Some(at)), [6], "{at} {has_returned}");
+            }
+            write_backup(&first, 10);
+        }
+        assert_eq!(later(None), [0; 0]);
     }
 }

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::Destination;
+use bramble_core::backup::{BackupFile, Destination};
 
-use crate::board::machine::disks;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::backups::{installed_destination, settings};
+use crate::board::model::saved_states::{self, Place, SavedState};
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::KeyPolicy;
 use crate::board::steps::backups::change::{self, Change};
@@ -38,6 +38,8 @@ pub enum BackupPlace {
     Unusable(Destination, CommandError),
     /// Another board's backups go to this directory, and this board has no disk there.
     Unmounted(PathBuf),
+    /// A disk that may have them cannot be searched. The text names it, and the cause.
+    Unreadable(String),
     Unknown,
 }
 
@@ -59,25 +61,41 @@ impl EarlierBackups {
         if settings::has_chosen_destination(service) {
             return Ok(EarlierBackups::at(BackupPlace::Unknown, service, members));
         }
-        let own = disks::newest_backup(|backup| members.iter().any(|name| backup.is_of(name)))?;
-        let place = match (peer, own) {
-            (None | Some(Destination::Directory(_)), Some((dir, backup))) => BackupPlace::Found {
-                destination: Destination::Directory(dir),
-                is_encrypted: backup.is_encrypted,
-            },
+        let is_own = |backup: &BackupFile| members.iter().any(|name| backup.is_of(name));
+        let (own, unlisted): (Vec<_>, Vec<_>) = saved_states::backups_on_disks(&is_own)?
+            .into_iter()
+            .partition(|state| state.last_backup().is_some());
+        let place = match (peer, saved_states::furthest(own)) {
+            (None | Some(Destination::Directory(_)), Some(own)) => BackupPlace::of(own),
             (Some(Destination::Directory(dir)), None)
                 if Mounts::current()?.disk_holding(&dir).is_none() =>
             {
                 BackupPlace::Unmounted(dir)
             }
             (Some(destination), _) => BackupPlace::Found { destination, is_encrypted: false },
-            (None, None) => BackupPlace::Unknown,
+            (None, None) => {
+                saved_states::furthest(unlisted).map_or(BackupPlace::Unknown, BackupPlace::of)
+            }
         };
         Ok(EarlierBackups { place, members })
     }
 }
 
 impl BackupPlace {
+    fn of(state: SavedState) -> BackupPlace {
+        let Place::Backups { location, last } = state.place else { return BackupPlace::Unknown };
+        match (last, state.revision) {
+            (None, Err(why)) => {
+                BackupPlace::Unreadable(format!("{location} cannot be searched ({why})"))
+            }
+            (last, _) => {
+                let destination = Destination::Directory(location.into());
+                let is_encrypted = last.is_some_and(|last| last.is_encrypted);
+                BackupPlace::Found { destination, is_encrypted }
+            }
+        }
+    }
+
     /// The destination that may have the earlier backups. The error is a clause with its remedy.
     pub fn destination(&self) -> Result<Option<&Destination>, String> {
         match self {
@@ -88,6 +106,7 @@ impl BackupPlace {
             BackupPlace::Unmounted(dir) => {
                 Err(format!("no disk is mounted for {}. Mount its backup disk", dir.display()))
             }
+            BackupPlace::Unreadable(why) => Err(format!("{why}. Repair or unmount that disk")),
             BackupPlace::Ignored | BackupPlace::Unknown => Ok(None),
         }
     }

@@ -222,11 +222,11 @@ impl CardPlan {
         let is_first_card = matches!(arrival, Arrival::Join(joiner) if !joiner.is_replacement);
         let former = match &facts.earlier.place {
             BackupPlace::Ignored | BackupPlace::Chosen(_) => return,
-            BackupPlace::Unknown if is_first_card => return,
+            BackupPlace::Unknown | BackupPlace::Unreadable(_) if is_first_card => return,
             BackupPlace::Found { destination, .. } | BackupPlace::Unusable(destination, _) => {
                 Some(destination.to_string())
             }
-            BackupPlace::Unknown => facts.recorded.clone(),
+            BackupPlace::Unknown | BackupPlace::Unreadable(_) => facts.recorded.clone(),
             // The board may never have had that disk.
             BackupPlace::Unmounted(_) => None,
         };

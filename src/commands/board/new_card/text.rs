@@ -44,6 +44,7 @@ impl Card {
                 Some(format!("those in {destination} were encrypted, so they need --recipient"))
             }
             (BackupPlace::Unusable(_, why), _) => Some(why.to_string()),
+            (BackupPlace::Unreadable(why), _) => Some(why.clone()),
             (BackupPlace::Unmounted(dir), _) => Some(format!(
                 "the other board's go to {}, where this one has no disk",
                 dir.display()

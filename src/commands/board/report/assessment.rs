@@ -150,21 +150,24 @@ fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
     }
     // Reading a store takes its lock, which would make a concurrent `disk` fail. So a store is
     // advised unread, and `disk` compares it with the backups.
-    let place = match disks::with_stores().into_iter().next() {
-        Some(point) => Place::Store(point),
+    let (place, error) = match disks::with_stores().ok()?.pop_first() {
+        Some((point, searched)) => (Place::Store(point), searched.err()),
         None => {
-            saved_states::furthest(saved_states::backups_on_disks().ok()?)?.place.or_whole_disk()
+            let found = saved_states::furthest(saved_states::backups_on_disks(&|_| true).ok()?)?;
+            (found.place.or_whole_disk(), found.revision.err())
         }
     };
-    let message = match &place {
-        Place::Store(_) => {
-            "The store is empty, but a disk has one. If this is a new card, adopt that store."
-                .into()
-        }
-        Place::Backups { member, .. } => format!(
-            "The store is empty, but a disk has backups of {member}. If this is a single board's new card, restore them. In a \
-             cluster, run `bramble cluster replace` instead."
+    let message = match (&place, error) {
+        (_, Some(why)) => format!(
+            "The store is empty, and a disk that may have its data cannot be read: {why}. If this is a new card, correct that first."
         ),
+        (Place::Backups { last: Some(last), .. }, None) => format!(
+            "The store is empty, but a disk has backups of {}. If this is a single board's new card, restore them. In a \
+             cluster, run `bramble cluster replace` instead.",
+            last.member
+        ),
+        _ => "The store is empty, but a disk has one. If this is a new card, adopt that store."
+            .into(),
     };
     Some(state::finding(FindingId::K3sAdvice, message, &place.command()))
 }

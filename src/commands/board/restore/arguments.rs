@@ -1,7 +1,7 @@
 //! The arguments of `restore`, and the command lines that repeat them.
 
 use argh::{ArgsInfo, FromArgs};
-use bramble_core::backup::{At, Destination, Selection};
+use bramble_core::backup::{At, BackupFile, Destination, Selection};
 use bramble_core::escape::shell_argument;
 
 use crate::board::model::journal::Arguments;
@@ -97,6 +97,15 @@ impl RestoreArgs {
     /// may be the present store's, or that in k3s's `server/db`.
     pub(super) fn names_state(&self) -> bool {
         self.history.is_some() || self.at.is_some()
+    }
+
+    /// The same request for the history of `file`.
+    pub(super) fn selecting(&self, file: &BackupFile) -> RestoreArgs {
+        RestoreArgs {
+            member: Some(file.member.clone()),
+            history: Some(file.history()),
+            ..self.clone()
+        }
     }
 
     /// The query for the timeline.

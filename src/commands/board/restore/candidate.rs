@@ -14,11 +14,11 @@ use bramble_core::host::since_epoch;
 use bramble_core::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 
 use super::arguments::RestoreArgs;
-use super::encryption;
 use super::histories::{Found, Histories, related_chains};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
+use super::{elsewhere, encryption};
 use crate::board::machine::store::Store;
 use crate::board::model::board::Board;
 use crate::board::model::service::encryption::Encryption;
@@ -154,7 +154,10 @@ impl Candidate {
                     ..Candidate::of_backup(*checked, &location, request.moment())
                 })
             }
-            Found::Store => Candidate::present_store(histories.present, board)?,
+            Found::Store => {
+                elsewhere::check_present(histories, request, service)?;
+                Candidate::present_store(histories.present, board)?
+            }
             Found::Nothing => {
                 print_lines("", histories.alternatives(None, None, request));
                 return Err(no_backup(destination, histories.present, request));

@@ -83,7 +83,7 @@ impl Histories<'_> {
             .rev()
             .map(|chain| &chain.full)
         {
-            let request = selecting(file, request);
+            let request = request.selecting(file);
             if seen.insert((&file.member, file.history()))
                 && let Answer::Chosen(choice) =
                     self.timeline.choose(&request.to_selection(), &Requester::default())
@@ -228,7 +228,7 @@ impl Histories<'_> {
             );
             let exact = moment.map(|_| At::Revision(end.revision).into());
             let at = exact.or(request.at.clone());
-            println_escaped!("     {}", RestoreArgs { at, ..selecting(&end, request) }.command());
+            println_escaped!("     {}", RestoreArgs { at, ..request.selecting(&end) }.command());
             members.insert(end.member);
         }
         if !request.consent().can_ask() {
@@ -268,12 +268,4 @@ fn is_own(file: &BackupFile, config: &Config) -> bool {
 
 fn found(opened: Option<(BackupFile, Checked)>) -> Found {
     opened.map_or(Found::Nothing, |(file, checked)| Found::Backup(file, Box::new(checked)))
-}
-
-fn selecting(file: &BackupFile, request: &RestoreArgs) -> RestoreArgs {
-    RestoreArgs {
-        member: Some(file.member.clone()),
-        history: Some(file.history()),
-        ..request.clone()
-    }
 }

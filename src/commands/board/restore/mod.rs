@@ -9,6 +9,7 @@
 //! histories.rs  opens the chosen backup, or asks which history is meant
 //! candidate.rs  what will be restored, and the report of it
 //! newer_copy.rs a newer state in k3s's `server/db`
+//! elsewhere.rs  refuses if another destination or disk may have a better state
 //! encryption.rs how the restored store's backups were encrypted
 //! secret_keys.rs the keys that open its Secrets
 //! text.rs       describes a state
@@ -22,6 +23,7 @@
 mod arguments;
 mod candidate;
 mod choice;
+mod elsewhere;
 mod encryption;
 mod facts;
 mod histories;
@@ -36,13 +38,14 @@ mod text;
 
 use std::fs;
 
-use bramble_core::backup::{BackupFile, Destination, Identities, Source, Staging, scratch_dir};
+use bramble_core::backup::{
+    BackupFile, Destination, Identities, Source, Staging, Timeline, scratch_dir,
+};
 use bramble_core::escape::shell_word;
 
 use super::model::board::Board;
 use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
-use super::model::saved_states;
 use super::model::service::Service;
 use super::model::service::encryption::Encryption;
 use super::model::volumes::awaited::Awaited;
@@ -55,7 +58,7 @@ use crate::board::model::volumes::program as restic_program;
 use crate::board::steps::backups::k3s_copy;
 use crate::board::steps::service::ServiceSteps as _;
 use crate::board::steps::store::inspect_store;
-use crate::terminal::progress::{with_elapsed, with_progress};
+use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use candidate::Candidate;
 use facts::{Course, Listing, RestoreFacts};
@@ -196,62 +199,30 @@ fn choose(
     reader: &Reader,
 ) -> Result<Option<Candidate>> {
     let RestoreFacts { source, present, ledger, .. } = facts;
-    let chains = listing.iter().flatten().flat_map(|timeline| &timeline.chains);
-    let listed = Vec::from_iter(chains.map(|chain| chain.full.clone()));
-    let made = Candidate::make(source, listing, present, ledger, request, board, reader);
-    if !matches!(source, Source::Scheduled(_)) || request.names_state() {
-        return made;
+    let chains = listing.iter().flatten().flat_map(|timeline| timeline.chains.clone()).collect();
+    let mut made = Candidate::make(source, listing, present, ledger, request, board, reader);
+    let Source::Scheduled(destination) = source else { return made };
+    let timeline = Timeline { destination: destination.clone(), chains };
+    if !request.names_state() {
+        if made.is_err()
+            && !present.is_intact()
+            && let Some(copy) = k3s_copy::find(board)
+        {
+            println_escaped!(
+                "k3s's server/db has a backup too. To use that: sudo bramble restore {}",
+                shell_word(&copy.dir)
+            );
+        }
+        let listed = Vec::from_iter(timeline.chains.iter().map(|chain| chain.full.clone()));
+        let prefer =
+            |candidate| newer_copy::prefer(candidate, &listed, present, request, board, reader);
+        made = made?.map(prefer).transpose();
     }
-    if made.is_err()
-        && !present.is_intact()
-        && let Some(copy) = k3s_copy::find(board)
-    {
-        println_escaped!(
-            "k3s's server/db has a backup too. To use that: sudo bramble restore {}",
-            shell_word(&copy.dir)
-        );
-    }
-    let prefer =
-        |candidate| newer_copy::prefer(candidate, &listed, present, request, board, reader);
-    let chosen = made?.map(prefer).transpose()?;
+    let chosen = made?;
     if let Some(chosen) = &chosen {
-        check_is_furthest(chosen, &listed, request, facts, board.service()?)?;
+        elsewhere::check_candidate(chosen, &timeline, request, facts, board.service()?)?;
     }
     Ok(chosen)
-}
-
-/// Fails if later writes than those of `chosen` may be saved elsewhere: in a destination to which its
-/// backups have moved, or in an earlier card's store on a disk. `listed` has all backups of the source.
-fn check_is_furthest(
-    chosen: &Candidate,
-    listed: &[BackupFile],
-    request: &RestoreArgs,
-    facts: &RestoreFacts,
-    service: &Service,
-) -> Result<()> {
-    let revision = chosen.state.revision;
-    let anyway = match &chosen.k3s_copy {
-        Some(dir) => {
-            RestoreArgs { source: vec![dir.display().to_string()], member: None, ..request.clone() }
-                .command()
-        }
-        None => format!("{} --at {revision}", request.command()),
-    };
-    let mut others = Vec::new();
-    if facts.is_new_card() {
-        let read = || saved_states::read_stores(&service.config.data_dir);
-        others = with_elapsed("Reading the disks", read)?;
-    }
-    // A damaged backup may follow the chosen one.
-    let last = chosen.file.as_ref().and_then(|file| {
-        listed.iter().rfind(|last| last.member == file.member && last.history() == file.history())
-    });
-    if let (Some(Destination::Directory(dir)), Some(last)) = (facts.source.destination(), last) {
-        others.extend(saved_states::backups_after(dir, last).map_err(|error| {
-            error.remedy(format!("The backups have moved. To restore these anyway, run `{anyway}`"))
-        })?);
-    }
-    saved_states::check_is_furthest(revision, others, &anyway)
 }
 
 /// Ends an interrupted restore that has already written the store.
