@@ -130,6 +130,15 @@ fn system_old_image_of_a_card_is_not_the_newest_after_a_move() {
 }
 
 #[test]
+fn system_move_without_a_pointer_stands_but_fails() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("new-disk /mnt/new; bramble put a 1; bramble backup /mnt/usb");
+    board.ok("for file in /mnt/usb/bramble/*.db.gz; do mkdir -p $file.moved/taken; done");
+    board.run("bramble backup /mnt/new").failure(1, "cannot mark the backups in /mnt/usb/bramble");
+    board.prints("bramble backup", &["/mnt/new/bramble/"]);
+}
+
+#[test]
 fn system_restore_never_repeats_a_revision_and_can_be_undone() {
     let Some(board) = Board::boot() else { return };
     board.ok("bramble put a 1; bramble snapshot save a.db; bramble put b 1");

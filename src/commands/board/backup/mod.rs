@@ -228,7 +228,9 @@ impl BackupArgs {
             if change.destination.as_ref().is_none_or(plan::is_default_dir) {
                 volumes::setup::keep_repository(service);
             }
-            change.apply(service, &activation)?;
+            if let Some(undone) = change.apply(service, &activation)? {
+                agreement.leave_undone(undone);
+            }
             if is_new_choice || !self.recipient.is_empty() {
                 remaining::print_boards(service, &recipients);
             }

@@ -73,7 +73,7 @@ impl Card {
             CardStep::ForgetPassword(name) => forget_password(service, name),
             CardStep::ShowProblem => report::print_problem(),
             CardStep::ResumeBackups(destination, policy) => {
-                if let Err(error) = self.resume(destination, policy, phase, board) {
+                if let Err(error) = self.resume(destination, policy, phase, board, agreement) {
                     let error = error.within(&format!("the backups cannot go to {destination}:"));
                     agreement.leave_undone(
                         error.outcome("They stay on this card, and the rest is done"),
@@ -163,6 +163,7 @@ impl Card {
         policy: &KeyPolicy,
         phase: Phase,
         board: &Board,
+        agreement: Agreement<'_>,
     ) -> Result<()> {
         let mut change = Change::new(board.service()?, Some(destination.clone()), policy.clone())?;
         change.members.clone_from(&self.facts.backups.earlier.members);
@@ -172,10 +173,13 @@ impl Card {
         let board = board.reinspect();
         let service = board.service()?;
         let activation = change.plan(service)?;
-        match activation.risks.first() {
-            Some(risk) => Err(failure(risk.clone())),
-            None => change.apply(service, &activation),
+        if let Some(risk) = activation.risks.first() {
+            return Err(failure(risk.clone()));
         }
+        if let Some(undone) = change.apply(service, &activation)? {
+            agreement.leave_undone(undone);
+        }
+        Ok(())
     }
 }
 

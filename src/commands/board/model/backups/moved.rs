@@ -13,7 +13,9 @@ use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::{BackupFile, Destination, Ledger, access_path, check_responds};
+use bramble_core::backup::{
+    BackupFile, Destination, Ledger, access_path, check_responds, is_missing,
+};
 use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::host::Owner;
 use bramble_core::pending_file::PendingFile;
@@ -37,12 +39,15 @@ pub fn read(dir: &Path, last: &BackupFile) -> Result<Option<String>, Fault> {
 /// does nothing if `dir` is missing, or has none of them.
 pub fn write(dir: &Path, ledger: &Ledger, destination: &Destination) -> Result<(), Fault> {
     check_responds(dir)?;
-    let Some(owner) = Owner::of(dir) else { return Ok(()) };
+    if is_missing(dir) {
+        return Ok(());
+    }
     let backups = Destination::Directory(dir.to_owned()).backups()?;
     let Some(last) = ledger.last_among(backups.iter()) else { return Ok(()) };
     let path = path_of(dir, last);
     // A share may deny root.
-    owner.act(|| {
+    let unowned = || Fault::new(format!("cannot read the owner of {}", dir.display()));
+    Owner::of(dir).ok_or_else(unowned)?.act(|| {
         let mut file = PendingFile::create(&path)?;
         writeln!(file, "{FIRST_LINE}{destination}").at("write", &path)?;
         file.commit()

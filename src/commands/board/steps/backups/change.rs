@@ -103,8 +103,9 @@ impl Change {
             .is_some_and(|backup| backup.is_encrypted)
     }
 
-    /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
-    pub fn apply(&self, service: &Service, plan: &Activation) -> Result<()> {
+    /// Carries out `plan`. The settings are kept only if a backup with them succeeds. Returns
+    /// the error of a step that has remained undone although they are kept.
+    pub fn apply(&self, service: &Service, plan: &Activation) -> Result<Option<CommandError>> {
         let created = self.new_dir().filter(|dir| is_missing(dir));
         let earlier = last_directory(service);
         self.prepare_directory()?;
@@ -124,26 +125,25 @@ impl Change {
             prove()
         };
         outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
-        if let Some(dir) = earlier {
-            self.record_move(dir, service);
-        }
+        let undone = earlier.and_then(|dir| self.record_move(&dir, service).err());
         self.report(service);
-        Ok(())
+        Ok(undone)
     }
 
     /// Leaves a pointer to the new destination in the `earlier` directory. The change stands even if
     /// that fails, because a failing disk is the usual reason for it.
-    fn record_move(&self, earlier: PathBuf, service: &Service) {
-        let Some(destination) = &self.destination else { return };
-        let ledger = Ledger::load(&service.config.dirs().member);
-        if !destination.is_same(&Destination::Directory(earlier.clone()))
-            && let Err(fault) = moved::write(&earlier, &ledger, destination)
-        {
-            println_escaped!(
-                "Warning: a restore from {} will not notice this move: {fault}",
-                earlier.display()
-            );
+    fn record_move(&self, earlier: &Path, service: &Service) -> Result<()> {
+        let Some(destination) = &self.destination else { return Ok(()) };
+        if destination.is_same(&Destination::Directory(earlier.to_owned())) {
+            return Ok(());
         }
+        let ledger = Ledger::load(&service.config.dirs().member);
+        moved::write(earlier, &ledger, destination).map_err(|fault| {
+            CommandError::from(fault)
+                .within(&format!("cannot mark the backups in {} as outdated:", earlier.display()))
+                .outcome(format!("The new ones go to {destination}"))
+                .remedy("Unplug or unmount the old disk, because a restore from it would take its last state for the newest")
+        })
     }
 
     /// Writes the settings for the next start, without proving them.
