@@ -1,6 +1,7 @@
 //! Tests `bramble restore`'s choice of a backup, and its refusals.
 
 use super::{Board, NODE_PASSWORD, PUBLIC_KEY, TOKEN};
+use crate::e2e::cluster::setup::boards::Boards;
 use crate::support::kubernetes::objects::lease_renewed_days_ago;
 use crate::support::wait::DEADLINE;
 
@@ -136,6 +137,21 @@ fn system_move_without_a_pointer_stands_but_fails() {
     board.ok("for file in /mnt/usb/bramble/*.db.gz; do mkdir -p $file.moved/taken; done");
     board.run("bramble backup /mnt/new").failure(1, "cannot mark the backups in /mnt/usb/bramble");
     board.prints("bramble backup", &["/mnt/new/bramble/"]);
+}
+
+#[test]
+fn system_removed_member_is_not_the_newest_while_the_others_are_down() {
+    let Some(boards) = Boards::boot(3) else { return };
+    boards.sh("bramble cluster init pi1 pi2 pi3 --ssh").success();
+    boards.on(3, "bramble put a 1; bramble backup").success();
+    boards.sh("bramble cluster remove pi3 --ssh --yes").success();
+    boards.on(2, "bramble put b 1; bramble backup; systemctl stop bramble").success();
+    boards.on(1, "systemctl stop bramble").success();
+    let member = boards.on(2, "bramble restore --yes").success();
+    assert!(member.contains("other members may have later writes"), "{member}");
+    boards.on(3, "bramble restore --yes").failure(1, "was removed from its cluster");
+    let advised = boards.on(3, "bramble restore --at 2 --dry-run").success();
+    assert!(advised.contains("Restoring: /var/lib/bramble-backups/pi3-"), "{advised}");
 }
 
 #[test]

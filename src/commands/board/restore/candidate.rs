@@ -19,7 +19,7 @@ use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
 use super::{elsewhere, encryption};
-use crate::board::machine::store::Store;
+use crate::board::machine::store::{Store, Summary};
 use crate::board::model::board::Board;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, Unit};
@@ -273,8 +273,11 @@ impl Candidate {
             Present::Salvaged(contents) => {
                 (*contents, vec!["what the interrupted run has reported".to_owned()])
             }
-            Present::Found(Store::Intact(_)) => {
-                return report_nothing_to_restore(present, board).map(|()| None);
+            Present::Found(Store::Intact(store)) if store.removed.contains(&store.member_id) => {
+                return Err(removed_member(store));
+            }
+            Present::Found(Store::Intact(store)) => {
+                return report_nothing_to_restore(present, store, board).map(|()| None);
             }
             Present::Found(Store::Missing | Store::Unfinished) => {
                 return Err(failure("there is no store to salvage").remedy("Name a backup"));
@@ -347,7 +350,14 @@ fn describe_present(present: &Present) -> String {
     format!("Present store: {state}")
 }
 
-fn report_nothing_to_restore(present: &Present, board: &Board) -> Result<()> {
+fn removed_member(store: &Summary) -> CommandError {
+    failure("this board's member was removed from its cluster, so its store lacks the later writes").remedy(format!(
+        "Restore on a board of the cluster, or name that board's backups. If all of them are lost, run `sudo bramble restore --at {}`",
+        store.revision
+    ))
+}
+
+fn report_nothing_to_restore(present: &Present, store: &Summary, board: &Board) -> Result<()> {
     let service = board.service()?;
     println_escaped!("{}", describe_present(present));
     let foreign = k3s_copy::find(board).filter(|copy| !copy.is_of_present_store);
@@ -357,7 +367,13 @@ fn report_nothing_to_restore(present: &Present, board: &Board) -> Result<()> {
         (copy.revision > 0).then_some(copy)
     };
     match foreign.or_else(set_aside).map(|copy| copy.dir) {
-        None => println_lossy!("Nothing to restore: the present store is the newest good state."),
+        None if store.is_alone() => {
+            println_lossy!("Nothing to restore: the present store is the newest good state.")
+        }
+        // A member that was down during its removal has no record of that.
+        None => println_lossy!(
+            "Nothing to restore from the backups. The cluster's other members may have later writes than this store."
+        ),
         Some(dir) => println_escaped!(
             "Nothing to restore from the backups. k3s's server/db has a state that this store may not continue. To see its age, \
              and take it: sudo bramble restore {}",
