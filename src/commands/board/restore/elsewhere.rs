@@ -6,7 +6,6 @@ use std::path::Path;
 use bramble_core::backup::{Answer, At, BackupFile, Requester, Timeline};
 
 use super::arguments::RestoreArgs;
-use super::candidate::Candidate;
 use super::facts::RestoreFacts;
 use super::histories::Histories;
 use crate::board::model::backups::readable_destination;
@@ -15,24 +14,32 @@ use crate::board::model::service::Service;
 use crate::terminal::Result;
 use crate::terminal::progress::with_elapsed;
 
-/// Checks a state that was `chosen` from `timeline`.
-pub fn check_candidate(
-    chosen: &Candidate,
+/// The state that a restore would write.
+pub struct Chosen<'a> {
+    pub revision: i64,
+    /// The scheduled backup that it comes from or continues.
+    pub file: Option<&'a BackupFile>,
+    /// The directory of k3s's snapshot, if that has the state.
+    pub k3s_copy: Option<&'a Path>,
+}
+
+/// Checks a state that was chosen from `timeline`.
+pub fn check_chosen(
+    Chosen { revision, file, k3s_copy }: Chosen<'_>,
     timeline: &Timeline,
     request: &RestoreArgs,
     facts: &RestoreFacts,
     service: &Service,
 ) -> Result<()> {
-    let revision = chosen.state.revision;
     let mut others = Vec::new();
     if facts.is_new_card() && !request.names_state() {
         let read = || saved_states::read_stores(&service.config.data_dir);
         others = with_elapsed("Reading the disks", read)?;
     }
-    if let Some(file) = &chosen.file {
+    if let Some(file) = file {
         others.extend(backups_after(timeline, file, request));
     }
-    let anyway = match &chosen.k3s_copy {
+    let anyway = match k3s_copy {
         Some(dir) => request_for(dir, request),
         None => RestoreArgs { at: Some(At::Revision(revision).into()), ..request.clone() },
     };

@@ -61,6 +61,7 @@ use crate::board::steps::store::inspect_store;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use candidate::Candidate;
+use elsewhere::Chosen;
 use facts::{Course, Listing, RestoreFacts};
 use revision::Traces;
 use source::{Checked, Reader};
@@ -219,8 +220,10 @@ fn choose(
         made = made?.map(prefer).transpose();
     }
     let chosen = made?;
-    if let Some(chosen) = &chosen {
-        elsewhere::check_candidate(chosen, &timeline, request, facts, board.service()?)?;
+    if let Some(Candidate { state, file, k3s_copy, .. }) = &chosen {
+        let state =
+            Chosen { revision: state.revision, file: file.as_ref(), k3s_copy: k3s_copy.as_deref() };
+        elsewhere::check_chosen(state, &timeline, request, facts, board.service()?)?;
     }
     Ok(chosen)
 }
