@@ -215,7 +215,8 @@ impl BackupJob {
             "is intact and up to date"
         } else {
             if self.settings.log_interval.is_some() && !self.link.needs_full() {
-                self.transfer.watchdog.suspended(|| self.link.catch_up());
+                // The status reports the log's failure, and this backup has its changes.
+                _ = self.transfer.watchdog.suspended(|| self.link.catch_up());
             }
             let store_bytes = self.server.used_bytes();
             self.make_room(&mut survey, store_bytes)?;

@@ -153,8 +153,7 @@ impl Schedule {
         if let Some(requests) = &self.log_requests
             && requests.accept()
         {
-            let late = Fault::new("the destination has not taken the log's last changes in time");
-            requests.answer(if self.link.catch_up() { Ok("") } else { Err(&late) });
+            requests.answer(self.link.catch_up().as_ref().map(|()| ""));
         }
     }
 

@@ -12,6 +12,7 @@ use super::capture::Summary;
 use crate::backup::directory::Reserve;
 use crate::backup::ledger::Mark;
 use crate::backup::names::BackupFile;
+use crate::error::Fault;
 
 /// How long a shutdown waits for the last piece.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,6 +63,8 @@ struct State {
     is_step_due: bool,
     /// That thread is in such a step.
     is_in_due_step: bool,
+    /// Why that thread's last step has not brought the log up to date.
+    failure: Option<String>,
     is_stopping: bool,
     is_stopped: bool,
 }
@@ -79,6 +82,7 @@ impl Link {
                 has_gone_back: false,
                 sent: BTreeMap::new(),
                 committed: None,
+                failure: None,
                 ..*state
             };
             self.0.1.notify_all();
@@ -112,14 +116,21 @@ impl Link {
 
     /// Brings the log up to date ahead of its interval, unless the destination takes too long. A new
     /// chain would otherwise leave the moments since the last piece out of a restore's reach.
-    /// Returns whether the step has ended in time.
-    pub(crate) fn catch_up(&self) -> bool {
+    ///
+    /// # Errors
+    /// If the step has failed, or has not ended in time.
+    pub(crate) fn catch_up(&self) -> Result<(), Fault> {
         let mut state = self.lock();
         state.is_step_due = state.base.is_some();
         self.0.1.notify_all();
         let is_behind =
             |state: &mut State| (state.is_step_due || state.is_in_due_step) && !state.is_stopped;
-        !self.0.1.wait_timeout_while(state, FLUSH_TIMEOUT, is_behind).expect(POISONED).1.timed_out()
+        let (state, wait) =
+            self.0.1.wait_timeout_while(state, FLUSH_TIMEOUT, is_behind).expect(POISONED);
+        if wait.timed_out() {
+            return Err(Fault::new("the destination has not taken the log's last changes in time"));
+        }
+        state.failure.clone().map_or(Ok(()), |failure| Err(Fault::new(failure)))
     }
 
     /// Sends the last changes, unless the destination takes too long.
@@ -188,6 +199,11 @@ impl Link {
         self.lock().sent.get(&number).cloned()
     }
 
+    /// Records the result of a step.
+    pub(super) fn set_failure(&self, failure: Option<String>) {
+        self.lock().failure = failure;
+    }
+
     pub(super) fn set_gone_back(&self) {
         self.lock().has_gone_back = true;
     }
@@ -199,5 +215,19 @@ impl Link {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.0.lock().expect(POISONED)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catch_up_fails_with_the_last_step() {
+        let link = Link::default();
+        link.set_failure(Some("the disk is read-only".into()));
+        assert_eq!(link.catch_up().unwrap_err().to_string(), "the disk is read-only");
+        link.set_failure(None);
+        link.catch_up().unwrap();
     }
 }

@@ -232,7 +232,12 @@ impl LogSender {
             }
             let started = Instant::now();
             let is_due = !self.is_default_dir && started - current_at >= deferral;
-            match self.step(!is_stopping && !is_due) {
+            let outcome = self.step(!is_stopping && !is_due);
+            self.link.set_failure(outcome.as_ref().err().map(|unsent| match unsent {
+                Unsent::Failed(fault) => fault.to_string(),
+                Unsent::Gap(reason) => format!("the log waits for a full backup, because {reason}"),
+            }));
+            match outcome {
                 Ok(Outcome::Current(revision)) => {
                     BACKUPS.log_succeeded(revision, started);
                     current_at = started;
