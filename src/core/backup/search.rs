@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
+
 use super::destination::{Destination, SUBDIRECTORY};
 use super::directory;
 use super::names::{BackupFile, describe_state};
-use crate::error::Fault;
+use crate::error::{Fault, IoContext as _};
 use crate::escape::shell_word;
 
+/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
+pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// The most entries of one level that are searched.
 const MAX_ENTRIES: usize = 200;
 /// How many levels are searched for backups that have moved.
@@ -27,40 +31,57 @@ enum Latest {
     Other(Fault),
 }
 
-/// The backups near the top of one directory, with their directories. It does not go deeper, because
-/// callers trust the result, and Pods may have their volumes there.
-pub fn backups_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
-    flatten(search(top, 1, Listings::new())).collect()
-}
-
 /// Whether a directory below `top` has later backups than its [`SUBDIRECTORY`], so that
 /// [`Destination::or_nested`] names both.
 pub fn has_moved_backups(top: &Path) -> bool {
     matches!(find_latest(top), Ok(Latest::Other(_)))
 }
 
-/// Adds to `listings` the directory `top`, `depth` levels of directories below it, and the
+/// Adds to `listings` the directory `top`, [`MOVED_DEPTH`] levels of directories below it, and the
 /// [`SUBDIRECTORY`] of each. Below a directory with backups are only their logs, and those that were
 /// set aside.
-fn search(top: &Path, depth: usize, mut listings: Listings) -> Listings {
+fn search(top: &Path, mut listings: Listings) -> Result<Listings, Fault> {
     let mut level = vec![top.to_owned()];
-    for remaining in (0..=depth).rev() {
+    for remaining in (0..=MOVED_DEPTH).rev() {
         let mut next = Vec::new();
         for dir in level {
-            for dir in [dir.join(SUBDIRECTORY), dir.clone()] {
-                listings.entry(dir).or_insert_with_key(|dir| {
-                    Destination::Directory(dir.clone()).backups().unwrap_or_default()
-                });
+            if !is_present(&dir)? {
+                continue;
             }
-            let is_leaf = dir != top && !listings[&dir].is_empty();
+            for dir in [dir.join(SUBDIRECTORY), dir.clone()] {
+                if !listings.contains_key(&dir) && is_present(&dir)? {
+                    listings.insert(dir.clone(), Destination::Directory(dir).backups()?);
+                }
+            }
+            let is_leaf = dir != top && listings.get(&dir).is_some_and(|list| !list.is_empty());
             if remaining > 0 && !is_leaf && next.len() < MAX_ENTRIES {
-                next.extend(directory::access(&dir, subdirectories).unwrap_or_default());
+                next.extend(directory::access(&dir, subdirectories).at("list", &dir)?);
             }
         }
         next.truncate(MAX_ENTRIES);
         level = next;
     }
-    listings
+    Ok(listings)
+}
+
+/// Whether `dir` is a directory that Bramble can have written to.
+///
+/// # Errors
+/// If that is unknown.
+pub fn is_present(dir: &Path) -> Result<bool, Fault> {
+    let Err(error) = directory::access(dir, |dir| dir.read_dir().map(drop)) else {
+        return Ok(true);
+    };
+    let is_own = || {
+        (dir.ends_with(SUBDIRECTORY) || dir.ends_with(STORE_SUBDIRECTORY))
+            && directory::access(dir, Path::symlink_metadata).is_ok()
+    };
+    match Errno::from_io_error(&error) {
+        Some(Errno::NOENT | Errno::NOTDIR) => Ok(false),
+        // A share's `lost+found`, another user's FUSE mount or a broken link.
+        Some(Errno::ACCESS | Errno::PERM | Errno::LOOP) if !is_own() => Ok(false),
+        _ => Err(Fault::io("list", dir, &error)),
+    }
 }
 
 fn flatten(listings: Listings) -> impl Iterator<Item = (PathBuf, BackupFile)> {
@@ -76,7 +97,7 @@ fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(dirs.take(MAX_ENTRIES).map(|entry| entry.path()).collect())
 }
 
-/// Fails if the [`SUBDIRECTORY`] of `top` cannot be read.
+/// Fails if a directory that may have the latest backups cannot be read.
 fn find_latest(top: &Path) -> Result<Latest, Fault> {
     let usual = top.join(SUBDIRECTORY);
     directory::check_responds(&usual)?;
@@ -85,7 +106,13 @@ fn find_latest(top: &Path) -> Result<Latest, Fault> {
     let Some(last) = backups.iter().max_by_key(|backup| order(backup)).cloned() else {
         return Ok(Latest::Top);
     };
-    let found = flatten(search(top, MOVED_DEPTH, Listings::from([(usual.clone(), backups)])));
+    let found = search(top, Listings::from([(usual.clone(), backups)])).map_err(|fault| {
+        let usual = shell_word(&usual);
+        Fault::new(format!(
+            "{fault}. It may have later backups. To ignore it, name {usual} instead"
+        ))
+    })?;
+    let found = flatten(found);
     let later = found.filter(|(_, backup)| order(backup) > order(&last));
     Ok(match later.max_by_key(|(_, backup)| order(backup)) {
         None => Latest::Subdirectory,
@@ -172,9 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn each_backup_near_the_top_is_found_once() {
-        let disk = disk_with(&[("", 1), ("a", 2), ("b/bramble", 3), ("bramble", 4), ("c/d", 5)]);
-        let found = backups_below(disk.path());
-        assert_eq!(Vec::from_iter(found.iter().map(|(_, backup)| backup.revision)), [1, 2, 3, 4]);
+    fn unreadable_directory_may_have_later_backups() {
+        let disk = disk_with(&[("bramble", 5), ("a/b", 4)]);
+        let endless = |name| {
+            let link = disk.path().join(name);
+            std::os::unix::fs::symlink(&link, &link).unwrap();
+        };
+        endless("a/photos");
+        assert_eq!(resolve(disk.path()), Ok(disk.path().join("bramble")));
+        endless("a/bramble");
+        assert!(resolve(disk.path()).unwrap_err().contains("It may have later backups"));
     }
 }

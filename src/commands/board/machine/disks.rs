@@ -9,18 +9,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::{
-    BackupFile, Chain, Destination, SUBDIRECTORY, access_path, run_until_hung,
+    BackupFile, Chain, Destination, STORE_SUBDIRECTORY, SUBDIRECTORY, access_path, is_present,
+    run_until_hung,
 };
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::host::Mount;
-use rustix::io::Errno;
 
 use super::mounts::{MOUNT_PARENTS, Mounts};
 use crate::terminal::Result;
 
-/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
-pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most directories at the top of a disk that are searched, besides the [`SUBDIRECTORY`].
@@ -144,21 +142,6 @@ fn list(dir: &Path) -> Result<Vec<ListedBackup>, Fault> {
         ListedBackup { file, revision: revision.map_err(|fault| fault.to_string()) }
     };
     Ok(destination.backups()?.into_iter().map(with_log).collect())
-}
-
-/// Whether `dir` is a directory that Bramble can have written to. Fails if that is unknown.
-fn is_present(dir: &Path) -> Result<bool, Fault> {
-    let Err(error) = access_path(dir, |dir| dir.read_dir().map(drop)) else { return Ok(true) };
-    let is_own = || {
-        (dir.ends_with(SUBDIRECTORY) || dir.ends_with(STORE_SUBDIRECTORY))
-            && access_path(dir, Path::symlink_metadata).is_ok()
-    };
-    match Errno::from_io_error(&error) {
-        Some(Errno::NOENT | Errno::NOTDIR) => Ok(false),
-        // A share's `lost+found`, another user's FUSE mount or a broken link.
-        Some(Errno::ACCESS | Errno::PERM | Errno::LOOP) if !is_own() => Ok(false),
-        _ => Err(Fault::io("list", dir, &error)),
-    }
 }
 
 #[cfg(test)]
