@@ -8,18 +8,33 @@ use std::cmp::Ordering;
 #[inline]
 fn compare(left: &[u8], right: &[u8]) -> Ordering {
     const WORD: usize = size_of::<usize>();
-    let (left_words, left_rest) = left.as_chunks::<WORD>();
-    let (right_words, right_rest) = right.as_chunks::<WORD>();
-    for (left, right) in left_words.iter().zip(right_words) {
-        if usize::from_ne_bytes(*left) != usize::from_ne_bytes(*right) {
-            return usize::from_be_bytes(*left).cmp(&usize::from_be_bytes(*right));
-        }
+    let right = &right[..left.len()];
+    let Some(last) = left.len().checked_sub(WORD) else {
+        return pack(left).cmp(&pack(right));
+    };
+    let word = |bytes: &[u8], at: usize| -> [u8; WORD] {
+        // SAFETY: `at` is at most `last`, and both slices have `last + WORD` bytes.
+        unsafe { bytes.as_ptr().add(at).cast::<[u8; WORD]>().read() }
+    };
+    let mut at = 0;
+    while at < last && usize::from_ne_bytes(word(left, at)) == usize::from_ne_bytes(word(right, at))
+    {
+        at += WORD;
     }
-    left_rest
-        .iter()
-        .zip(right_rest)
-        .find(|(left, right)| left != right)
-        .map_or(Ordering::Equal, |(left, right)| left.cmp(right))
+    // The last word overlaps the one before it, unless the length is a whole number of words.
+    let at = at.min(last);
+    usize::from_be_bytes(word(left, at)).cmp(&usize::from_be_bytes(word(right, at)))
+}
+
+/// A number that orders slices of one length below 8.
+#[inline]
+fn pack(bytes: &[u8]) -> u64 {
+    match (bytes.first_chunk(), bytes.last_chunk()) {
+        (Some(first), Some(last)) => {
+            u64::from(u32::from_be_bytes(*first)) << 32 | u64::from(u32::from_be_bytes(*last))
+        }
+        _ => bytes.iter().fold(0, |packed, byte| packed << 8 | u64::from(*byte)),
+    }
 }
 
 /// C's `memcmp`.
