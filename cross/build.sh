@@ -53,6 +53,23 @@ link_with_rust_lld() {
     [ "$profile" != release ] || flags="$flags -Csymbol-mangling-version=v0 -Clink-arg=-Tcross/cold-code.ld"
 }
 
+# Links the named functions from Zig's runtime library, in the place of musl's.
+link_from_zig() {
+    object=$tools/$target$(printf -- -%s "$@").o
+    renames=
+    flags="$flags -Clink-arg=$object"
+    for name in "$@"; do
+        renames="$renames --keep-global-symbol=$name --redefine-sym=$name=__wrap_$name"
+        flags="$flags -Clink-arg=--wrap=$name"
+    done
+    [ ! -f "$object" ] || return 0
+    "$tools/ziglang/zig" build-obj -target "${target%%-*}-linux-musl" -OReleaseFast -fPIC -fstrip -ffunction-sections -fno-builtin \
+        -fno-unwind-tables --cache-dir "$tools/cache" -femit-bin="$object.$$" "$tools/ziglang/lib/compiler_rt.zig"
+    # shellcheck disable=SC2086 # a list of options
+    LD_LIBRARY_PATH=$sysroot/lib "$(rustc --print target-libdir)/../bin/rust-objcopy" $renames "$object.$$"
+    mv "$object.$$" "$object"
+}
+
 [ "$(uname -s)" = Linux ] || fail "this build needs Linux. On $(uname -s), use a Linux virtual machine or container"
 command -v rustup >/dev/null || fail "rustup is missing: it installs the standard library for $target (https://rustup.rs)"
 mkdir -p "$out/cross"
@@ -84,11 +101,15 @@ flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
 case $target in
 x86_64-*)
     link_with_rust_lld
+    # Those of musl use `rep movs` at every length, which starts slowly, and copies backwards one byte at a time.
+    link_from_zig memcpy memmove
     # This binary is the largest. A profiler needs the unwind tables, and each function under its own name.
     [ "$profile" != release ] || flags="$flags -Clink-arg=-Tcross/no-unwind.ld -Clink-arg=--icf=all -Clink-arg=--pack-dyn-relocs=relr"
     ;;
 aarch64-*)
     link_with_rust_lld
+    # That of musl copies one byte at a time, unless both pointers have the same alignment. Its `memcpy` is the faster one.
+    link_from_zig memmove
     # The Cortex-A53 (Pi 3, Zero 2) needs the linker's workaround for erratum 843419.
     flags="$flags -Clink-arg=--fix-cortex-a53-843419"
     ;;

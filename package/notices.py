@@ -38,5 +38,10 @@ for package in sorted((packages[id] for id in linked), key=lambda package: (pack
             files = [path for path in files if other not in path.name.lower()]
     text = "\n\n".join(path.read_text(errors="replace").strip() for path in files)
     texts.setdefault(text, []).append(name)
+# cross/build.sh links musl, and parts of Zig's runtime library.
+zig = pathlib.Path(metadata["target_directory"], "cross/tools/ziglang")
+for name, path in (("musl (MIT)", zig / "lib/libc/musl/COPYRIGHT"), ("Zig's runtime library (MIT)", zig / "LICENSE")):
+    if path.exists():
+        texts.setdefault(path.read_text().strip(), []).append(name)
 for text, names in texts.items():
     print("=" * 80, *names, "=" * 80, text or "(no text of its own: the licence named above)", "", sep="\n")

@@ -12,8 +12,6 @@ mod claim;
 mod compare;
 #[cfg(all(target_env = "musl", target_arch = "arm", target_abi = "eabihf"))]
 mod copy;
-#[cfg(all(any(test, target_env = "musl"), target_arch = "x86_64"))]
-mod copy_x86;
 pub mod crc32c;
 mod device;
 mod device_names;
