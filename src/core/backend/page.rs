@@ -74,6 +74,7 @@ impl<'a> Page<'a> {
             return Err("the page has too few nodes");
         }
         nodes.clear();
+        nodes.reserve(page.len());
         // LMDB fills a page from its end, so appended nodes are already sorted in this order.
         for at in (0..page.len()).rev() {
             nodes.push(page.extent(at).ok_or("a node lies outside its page")?);

@@ -5,8 +5,7 @@
 //! would leave much of a page empty is split at the page's end instead.
 //!
 //! A part's key is the row's key plus the part number, starting at 0. Its value starts with the
-//! number of the row's bytes that remain, including its own. A reader thus learns the row's length
-//! from the first part, and detects a missing one.
+//! number of the row's bytes that remain, including its own. A reader thus detects a missing part.
 
 use super::meta::PAGE_HEADER;
 use super::page::NODE_HEADER;
@@ -160,11 +159,6 @@ impl Joiner {
     pub fn end(&self) -> Result<(), Missing> {
         if self.left == 0 { Ok(()) } else { Err(Missing) }
     }
-}
-
-/// The row's total length, read from the value of its first part.
-pub(super) fn whole_len(first: &[u8]) -> Option<usize> {
-    first.first_chunk::<PREFIX_BYTES>().map(|left| u32::from_be_bytes(*left) as usize)
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use super::schema::{self, RevisionKey};
 use super::target::SnapshotWriter;
 use crate::bbolt::{Builder, Layout};
 use crate::error::Fault;
-use crate::mvcc::{RowFields, StoreSnapshot};
+use crate::mvcc::{StoreSnapshot, is_tombstone};
 use crate::server::{StateView, Tables};
 
 /// etcd keeps the page size of a restored file, and small pages cost it the fewest writes.
@@ -152,25 +152,18 @@ fn write_rows(
     pause: &mut dyn FnMut() -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     keyspace.rewind();
-    let mut rows = Vec::new();
-    let mut bytes = Vec::new();
     let mut last_main = 1;
     let mut has_more = true;
     while has_more {
-        // The callback runs under the store's lock and the sink may block, so rows are copied out
-        // first.
+        let mut written = Ok(());
         has_more = keyspace.page(BATCH_BYTES, |revision, row| {
-            rows.push((revision, bytes.len()..bytes.len() + row.len()));
-            bytes.extend_from_slice(row);
+            if written.is_ok() {
+                let key = RevisionKey { revision, is_tombstone: is_tombstone(row) };
+                written = builder.put(key.encode(&mut [0; 18]), row);
+                last_main = revision.main;
+            }
         })?;
-        for (revision, range) in rows.drain(..) {
-            let row = &bytes[range];
-            let is_tombstone =
-                RowFields::parse(row).expect("the store validates its rows").is_tombstone();
-            builder.put(RevisionKey { revision, is_tombstone }.encode(&mut [0; 18]), row)?;
-            last_main = revision.main;
-        }
-        bytes.clear();
+        written?;
         pause()?;
     }
     if last_main < keyspace.revision() {

@@ -66,8 +66,10 @@ pub struct Builder<'a> {
     next_page: u64,
     /// Key and value lengths of the entries in the open leaf.
     lengths: Vec<(usize, usize)>,
-    /// Keys and values of the open node.
+    /// Keys and values of the open node. While measuring, a leaf has only its first entry here.
     data: Vec<u8>,
+    /// The length of all keys and values of the open node.
+    data_bytes: usize,
     /// Finished leaves of the open bucket.
     leaves: Vec<Child>,
     buckets: Vec<Child>,
@@ -86,6 +88,7 @@ impl<'a> Builder<'a> {
             next_page: FIRST_DATA_PAGE,
             lengths,
             data,
+            data_bytes: 0,
             leaves,
             buckets,
         };
@@ -110,7 +113,7 @@ impl<'a> Builder<'a> {
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Fault> {
         let size = HEADER_BYTES
             + (self.lengths.len() + 1) * ELEMENT_BYTES
-            + self.data.len()
+            + self.data_bytes
             + key.len()
             + value.len();
         if size > LEAF_BYTES.max(self.page_bytes) && !self.lengths.is_empty() {
@@ -149,21 +152,24 @@ impl<'a> Builder<'a> {
     }
 
     fn push(&mut self, key: &[u8], value: &[u8]) {
+        if self.sink.is_some() || self.lengths.is_empty() {
+            self.data.extend_from_slice(key);
+            self.data.extend_from_slice(value);
+        }
         self.lengths.push((key.len(), value.len()));
-        self.data.extend_from_slice(key);
-        self.data.extend_from_slice(value);
+        self.data_bytes += key.len() + value.len();
     }
 
     fn write_leaf(&mut self, flags: u32) -> Result<Child, Fault> {
         let first_key = self.data[..self.lengths.first().map_or(0, |(key, _)| *key)].to_vec();
         let mut offset = self.lengths.len() * ELEMENT_BYTES;
-        let mut elements = Vec::with_capacity(offset);
-        for (key, value) in self.lengths.drain(..) {
-            let fields = [flags, narrow(offset - elements.len()), narrow(key), narrow(value)];
-            for field in fields {
-                elements.put_u32_le(field);
-            }
-            offset += key + value;
+        let mut elements = vec![0; offset];
+        let slots = elements.as_chunks_mut::<ELEMENT_BYTES>().0.iter_mut();
+        for (slot, (key, value)) in slots.zip(self.lengths.drain(..)) {
+            // The offset is relative to the element.
+            let fields = [flags, narrow(offset), narrow(key), narrow(value)];
+            slot.copy_from_slice(fields.map(u32::to_le_bytes).as_flattened());
+            offset = offset + key + value - ELEMENT_BYTES;
         }
         Ok((first_key, self.write_node(LEAF_PAGE, &elements)?))
     }
@@ -177,6 +183,7 @@ impl<'a> Builder<'a> {
             elements.put_u64_le(*page);
             self.data.extend_from_slice(key);
         }
+        self.data_bytes = self.data.len();
         Ok((children[0].0.clone(), self.write_node(BRANCH_PAGE, &elements)?))
     }
 
@@ -184,7 +191,7 @@ impl<'a> Builder<'a> {
     fn write_node(&mut self, kind: u16, elements: &[u8]) -> Result<u64, Fault> {
         let id = self.next_page;
         let table_end = HEADER_BYTES + elements.len();
-        let pages = (table_end + self.data.len()).div_ceil(self.page_bytes);
+        let pages = (table_end + self.data_bytes).div_ceil(self.page_bytes);
         self.next_page += pages as u64;
         if let Some(sink) = &mut self.sink {
             let mut header = Vec::with_capacity(HEADER_BYTES);
@@ -199,6 +206,7 @@ impl<'a> Builder<'a> {
             [&header[..], elements, &self.data].into_iter().try_for_each(sink)?;
         }
         self.data.clear();
+        self.data_bytes = 0;
         Ok(id)
     }
 }

@@ -7,7 +7,7 @@
 
 use super::Revision;
 use super::hash_cache::{Checksum, DeferredHash, HashCache, HashKv, UnhashedCompaction};
-use super::row::parse_row;
+use super::row::key_of;
 use super::state::State;
 use super::store::Store;
 use super::stored::RowSource;
@@ -37,8 +37,8 @@ impl Store {
             is_unpruned,
             |state, revision, row| {
                 newer.add_row(revision, row);
-                if superseded.len() <= MAX_REMOVED_ROWS {
-                    let index = state.index.get(parse_row(row).key);
+                if newest_base > 0 && superseded.len() <= MAX_REMOVED_ROWS {
+                    let index = state.index.get(key_of(row));
                     superseded.extend(
                         index
                             .and_then(|index| index.before(revision.main))
@@ -108,7 +108,7 @@ impl Store {
             state.unhashed.front().map_or(state.compacted, |next| next.previous) == newest.revision
         };
         let scanned = self.scan_rows(0..=newest.previous, is_indexed, |state, revision, row| {
-            if !state.is_visible(parse_row(row).key, revision, newest.revision) {
+            if !state.is_visible(key_of(row), revision, newest.revision) {
                 return;
             }
             for (hash, checksum) in

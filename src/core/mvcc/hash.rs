@@ -17,13 +17,13 @@ use std::ops::RangeInclusive;
 use super::Revision;
 use super::hash_cache::{Checksum, HashKv};
 use super::read::StoreResult;
-use super::row::parse_row;
+use super::row::key_of;
+use super::row_batch::RowBatch;
 use super::state::State;
 use super::store::Store;
-use super::stored::{STEP_ROWS, StoredRows};
 use crate::error::Error;
 
-/// Bytes of stored rows hashed per lock acquisition. The last row may exceed the limit.
+/// Bytes of rows hashed per lock acquisition. The last row may exceed the limit.
 const STEP_BYTES: usize = 256 << 10;
 
 impl Store {
@@ -62,8 +62,7 @@ impl Store {
         let scanned = self.scan_rows(0..=upto, is_valid, |state, revision, row| {
             // The result must not depend on how far this member has got with removing compacted
             // rows.
-            if revision.main > compacted || state.is_visible(parse_row(row).key, revision, seen_at)
-            {
+            if revision.main > compacted || state.is_visible(key_of(row), revision, seen_at) {
                 checksum.add_row(revision, row);
             }
         })?;
@@ -84,36 +83,16 @@ impl Store {
         is_valid: impl Fn(&State) -> bool,
         mut each: impl FnMut(&State, Revision, &[u8]),
     ) -> StoreResult<()> {
-        let is_wanted = |revision: &Revision| mains.contains(&revision.main);
-        let mut from = Some(Revision::first_of(*mains.start()));
-        while let Some(at) = from.filter(is_wanted) {
-            let state = self.state();
-            if !is_valid(&state) {
-                return Ok(Err(Error::Compacted));
+        let valid_state = || Some(self.state()).filter(|state| is_valid(state));
+        let mut batch = RowBatch::default();
+        let mut next = (!mains.is_empty()).then(|| Revision::first_of(*mains.start()));
+        while let Some(from) = next {
+            let Some(state) = valid_state() else { return Ok(Err(Error::Compacted)) };
+            next = batch.read(state, from, *mains.end(), STEP_BYTES)?;
+            let Some(state) = valid_state() else { return Ok(Err(Error::Compacted)) };
+            for (revision, row) in batch.iter() {
+                each(&state, revision, row);
             }
-            if state.recent.covers(at) {
-                let mut rows =
-                    state.recent.from(at).take_while(|(revision, _)| is_wanted(revision));
-                for (revision, row) in rows.by_ref().take(STEP_ROWS) {
-                    each(&state, revision, &row);
-                }
-                from = rows.next().map(|(revision, _)| revision);
-                continue;
-            }
-            let backend = state.backend.clone();
-            let boundary = state.recent.first();
-            // Do not hold the lock during disk I/O.
-            drop(state);
-            let StoredRows { rows, next } =
-                StoredRows::read(backend.reader()?, at, boundary, STEP_BYTES)?;
-            let state = self.state();
-            if !is_valid(&state) {
-                return Ok(Err(Error::Compacted));
-            }
-            for (revision, row) in rows.iter().take_while(|(revision, _)| is_wanted(revision)) {
-                each(&state, *revision, row);
-            }
-            from = next.or(boundary);
         }
         Ok(Ok(()))
     }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Revision;
-use super::row::parse_row;
+use super::row::is_tombstone;
 use crate::host::crc32c::crc32c_append;
 
 /// How many compactions keep their hash (etcd's value).
@@ -50,8 +50,7 @@ impl Checksum {
     }
 
     pub fn add_row(&mut self, revision: Revision, row: &[u8]) {
-        let is_tombstone = parse_row(row).is_tombstone();
-        self.add(revision.to_etcd_key(is_tombstone, &mut [0; 18]));
+        self.add(revision.to_etcd_key(is_tombstone(row), &mut [0; 18]));
         self.add(row);
     }
 

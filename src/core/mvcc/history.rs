@@ -11,10 +11,10 @@ use super::Revision;
 use super::event::{
     EVENT_BYTES, Event, EventKind, History, HistoryError, HistoryPage, KeyFilter, Prev,
 };
-use super::row::{encode_delete, parse_row};
+use super::row::{encode_delete, is_tombstone, key_of, parse_row};
 use super::state::State;
 use super::store::Store;
-use super::stored::{STEP_ROWS, missing, validate_row};
+use super::stored::{STEP_ROWS, missing, revision_of};
 use super::written::Written;
 use crate::backend::{Reader, Table};
 use crate::error::Fault;
@@ -24,12 +24,6 @@ const MAX_SCANNED_ROWS: usize = 10_000;
 /// Maximum bytes scanned per page. The rows may come from a slow SD card, and a pending
 /// defragmentation blocks new readers until this one has finished.
 const MAX_SCANNED_BYTES: usize = 4 << 20;
-/// The search of the key index gets one step for this many bytes of the page's size, so that it
-/// costs a fraction of the page itself.
-const BYTES_PER_SEARCH_STEP: usize = 32;
-/// The bounds on the steps of that search.
-const MIN_SEARCH_STEPS: usize = 1 << 11;
-const MAX_SEARCH_STEPS: usize = 1 << 15;
 
 /// A page under construction.
 struct Page<'a> {
@@ -63,10 +57,9 @@ impl Page<'_> {
         self.last_main = revision.main;
         self.scanned_rows += 1;
         self.scanned_bytes += row.len();
-        let fields = parse_row(row);
-        if self.wanted.contains(fields.key) {
-            self.deleted_bytes +=
-                if fields.is_tombstone() { fields.key.len() + EVENT_BYTES } else { 0 };
+        let key = key_of(row);
+        if self.wanted.contains(key) {
+            self.deleted_bytes += if is_tombstone(row) { key.len() + EVENT_BYTES } else { 0 };
             self.bytes += row.len();
             self.found.push((revision, copy()));
         }
@@ -155,10 +148,8 @@ impl Store {
         if from < state.compacted {
             return Err(HistoryError::Compacted(state.compacted));
         }
-        let max_steps =
-            (max_bytes / BYTES_PER_SEARCH_STEP).clamp(MIN_SEARCH_STEPS, MAX_SEARCH_STEPS);
         if let Some(ranges) = &ranges
-            && let Some(written) = Written::find(&state.index, ranges, from, max_steps)
+            && let Some(written) = Written::find(&state.index, ranges, from)
         {
             drop(state);
             return self.look_up_page(page, from, written, from.max(current + 1));
@@ -171,7 +162,7 @@ impl Store {
             drop(state);
             let reader = backend.reader().map_err(HistoryError::Fault)?;
             let scanned = reader.scan(Table::Row, &start.to_key(), |key, row| {
-                let (revision, _) = validate_row(key, row)?;
+                let revision = revision_of(key)?;
                 if revision >= end {
                     return Ok(false);
                 }

@@ -3,25 +3,33 @@
 //! A generation is the life of a key from the put that creates it to the tombstone that deletes it.
 
 use super::Revision;
+use super::row::{RowFields, key_in_row};
 
-/// One revision of a key, with a tombstone flag. Packed into 12 bytes, because every retained
-/// revision has one.
+/// One revision of a key, with a tombstone flag and the length of its row. Packed into 16 bytes,
+/// because every retained revision has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C, packed(4))]
 pub struct IndexEntry {
     main: i64,
     sub_and_kind: u32,
+    row_bytes: u32,
 }
 
 const TOMBSTONE: u32 = Revision::SUB_END;
 
 impl IndexEntry {
-    fn new(revision: Revision, tombstone: bool) -> IndexEntry {
-        assert!(revision.sub < TOMBSTONE, "more than 2^31 writes in one transaction");
+    fn new(row: KeyMetadata) -> IndexEntry {
+        assert!(row.revision.sub < TOMBSTONE, "more than 2^31 writes in one transaction");
         IndexEntry {
-            main: revision.main,
-            sub_and_kind: revision.sub | if tombstone { TOMBSTONE } else { 0 },
+            main: row.revision.main,
+            sub_and_kind: row.revision.sub | if row.is_tombstone() { TOMBSTONE } else { 0 },
+            row_bytes: u32::try_from(row.row_bytes).expect("a row is far shorter than 4 GiB"),
         }
+    }
+
+    /// The length of the encoded row. With it, sizes are known without reading the disk.
+    pub fn row_bytes(self) -> usize {
+        self.row_bytes as usize
     }
 
     /// The revision of the row.
@@ -62,12 +70,20 @@ pub struct KeyMetadata {
     pub create_revision: i64,
     /// The row's `version`.
     pub version: i64,
+    /// The length of the encoded row.
+    pub row_bytes: usize,
 }
 
 impl KeyMetadata {
-    /// The metadata of a tombstone.
-    pub fn tombstone(revision: Revision) -> KeyMetadata {
-        KeyMetadata { revision, create_revision: 0, version: 0 }
+    /// The metadata of a row with these fields, whose encoding has `row_bytes` bytes.
+    pub fn of(revision: Revision, fields: &RowFields<'_>, row_bytes: usize) -> KeyMetadata {
+        let RowFields { create_revision, version, .. } = *fields;
+        KeyMetadata { revision, create_revision, version, row_bytes }
+    }
+
+    /// The metadata of the tombstone of `key`.
+    pub fn tombstone(revision: Revision, key: &[u8]) -> KeyMetadata {
+        KeyMetadata { revision, create_revision: 0, version: 0, row_bytes: key_in_row(key).end }
     }
 
     /// Whether the row is a tombstone.
@@ -80,7 +96,7 @@ impl KeyIndex {
     /// Creates an index from the first known row. That is a tombstone after a compaction at exactly
     /// its revision.
     pub fn new(row: KeyMetadata) -> KeyIndex {
-        let entries = Entries::One(IndexEntry::new(row.revision, row.is_tombstone()));
+        let entries = Entries::One(IndexEntry::new(row));
         KeyIndex { entries, create_revision: row.create_revision, version: row.version }
     }
 
@@ -102,7 +118,7 @@ impl KeyIndex {
         if !row.is_tombstone() {
             (self.create_revision, self.version) = (row.create_revision, row.version);
         }
-        let entry = IndexEntry::new(row.revision, row.is_tombstone());
+        let entry = IndexEntry::new(row);
         assert!(entry.revision() > self.newest().revision(), "a key's revisions must increase");
         match &mut self.entries {
             Entries::One(first) => self.entries = Entries::Many(vec![*first, entry]),
@@ -117,11 +133,17 @@ impl KeyIndex {
             revision: newest.revision(),
             create_revision: self.create_revision,
             version: self.version,
+            row_bytes: newest.row_bytes(),
         })
     }
 
     /// The revision of the row visible to a read at `main`; `None` if the key did not exist then.
     pub fn at(&self, main: i64) -> Option<Revision> {
+        self.entry_at(main).map(IndexEntry::revision)
+    }
+
+    /// Like [`KeyIndex::at`], and returns the whole entry.
+    pub fn entry_at(&self, main: i64) -> Option<IndexEntry> {
         let entries = self.entries();
         let newest = self.newest();
         // Fast path: most reads are at the current revision.
@@ -130,7 +152,7 @@ impl KeyIndex {
         } else {
             *entries[..self.older_than(main + 1)].last()?
         };
-        (!seen.is_tombstone()).then(|| seen.revision())
+        (!seen.is_tombstone()).then_some(seen)
     }
 
     /// The revision of the row that was visible just before transaction `main`. It is the `prev_kv`
@@ -168,6 +190,7 @@ impl KeyIndex {
                     revision,
                     create_revision: self.create_revision,
                     version,
+                    row_bytes: entry.row_bytes(),
                 });
             }
             match entry.is_tombstone() {
@@ -184,7 +207,7 @@ impl KeyIndex {
     ///
     /// The newest revision up to `main` is kept if it is a put. A tombstone is kept only if it is
     /// at exactly `main`, because a watch that starts there must still receive the delete event.
-    pub fn compact(&mut self, main: i64, dropped: &mut Vec<Revision>) -> bool {
+    pub fn compact(&mut self, main: i64, dropped: &mut Vec<IndexEntry>) -> bool {
         let entries = self.entries();
         let older = self.older_than(main + 1);
         let keep_newest = older > 0 && {
@@ -195,7 +218,7 @@ impl KeyIndex {
         if removed == 0 {
             return true;
         }
-        dropped.extend(entries[..removed].iter().map(|entry| entry.revision()));
+        dropped.extend_from_slice(&entries[..removed]);
         match &entries[removed..] {
             [] => return false,
             [one] => self.entries = Entries::One(*one),
@@ -214,14 +237,14 @@ mod tests {
     }
 
     fn put(revision: Revision, create_revision: i64, version: i64) -> KeyMetadata {
-        KeyMetadata { revision, create_revision, version }
+        KeyMetadata { revision, create_revision, version, row_bytes: 0 }
     }
 
     /// put 2, put 4, delete 6, put 8
     fn index() -> KeyIndex {
         let mut index = KeyIndex::new(put(revision(2), 2, 1));
         index.append(put(revision(4), 2, 2));
-        index.append(KeyMetadata::tombstone(revision(6)));
+        index.append(KeyMetadata::tombstone(revision(6), b"k"));
         index.append(put(revision(8), 8, 1));
         index
     }
@@ -243,7 +266,7 @@ mod tests {
     fn prev_kv_precedes_the_whole_transaction() {
         let mut twice = KeyIndex::new(put(revision(2), 2, 1));
         twice.append(put(Revision { main: 5, sub: 0 }, 2, 2));
-        twice.append(KeyMetadata::tombstone(Revision { main: 5, sub: 1 }));
+        twice.append(KeyMetadata::tombstone(Revision { main: 5, sub: 1 }, b"k"));
         assert_eq!(twice.before(5), Some(revision(2)));
     }
 
@@ -256,7 +279,7 @@ mod tests {
         assert_eq!(described(&index(), 4), None);
         let mut deleted = KeyIndex::new(put(revision(2), 2, 1));
         deleted.append(put(revision(4), 2, 2));
-        deleted.append(KeyMetadata::tombstone(revision(6)));
+        deleted.append(KeyMetadata::tombstone(revision(6), b"k"));
         assert_eq!(described(&deleted, 4), Some((2, 2)));
         assert_eq!(described(&deleted, 2), Some((2, 1)));
     }
@@ -281,7 +304,7 @@ mod tests {
     #[test]
     fn compaction_keeps_tombstone_only_at_its_revision() {
         let mut deleted = KeyIndex::new(put(revision(2), 2, 1));
-        deleted.append(KeyMetadata::tombstone(revision(6)));
+        deleted.append(KeyMetadata::tombstone(revision(6), b"k"));
         let mut dropped = Vec::new();
         let mut at = deleted.clone();
         assert!(at.compact(6, &mut dropped));

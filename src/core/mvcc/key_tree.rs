@@ -209,14 +209,16 @@ impl KeyTree {
         }
     }
 
-    /// Passes the keys from `first` on to `each` until it breaks. `each` may compact an index, but
-    /// not append to it.
+    /// Passes the keys from `first` on to `each` until it breaks. It leaves out the subtrees that
+    /// were last written before main revision `main`. `each` may compact an index, but not append
+    /// to it.
     pub fn visit_from(
         &mut self,
         first: &[u8],
+        main: i64,
         each: &mut dyn FnMut(Key<'_>, &mut KeyIndex) -> ControlFlow<()>,
     ) {
-        let _ = self.root.visit_from(first, each);
+        let _ = self.root.visit_from(first, main, each);
     }
 
     /// Removes `key`, which must be in the tree with a tombstone as its newest revision.
@@ -371,14 +373,18 @@ impl Node {
     fn visit_from(
         &mut self,
         first: &[u8],
+        main: i64,
         each: &mut dyn FnMut(Key<'_>, &mut KeyIndex) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
+        if self.newest < main {
+            return ControlFlow::Continue(());
+        }
         match &mut self.items {
             Items::Leaf(indexes) => (self.keys.count_below(first)..indexes.len())
                 .try_for_each(|at| each(self.keys.get(at), &mut indexes[at])),
             Items::Branch(children) => children[child_for(&self.keys, first)..]
                 .iter_mut()
-                .try_for_each(|child| child.visit_from(first, each)),
+                .try_for_each(|child| child.visit_from(first, main, each)),
         }
     }
 

@@ -93,7 +93,8 @@ mod tests {
             let keys = if rng.one_in(4) { 10 } else { 4 * MIN_BATCHED_KEYS };
             let key = format!("/key/{}", rng.below(keys)).into_bytes();
             let revision = Revision::first_of(main);
-            loader.add(&key, KeyMetadata { revision, create_revision: 1, version: 1 });
+            loader
+                .add(&key, KeyMetadata { revision, create_revision: 1, version: 1, row_bytes: 0 });
             model.entry(key).or_default().push(revision);
         }
         let tree = loader.finish();

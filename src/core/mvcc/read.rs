@@ -7,9 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use super::Revision;
 use super::budget::{DECODED_ROW_OVERHEAD, ResponseMeter};
-use super::key_index::{KeyIndex, KeyMetadata};
+use super::key_index::{IndexEntry, KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
 use super::row::{RowFields, encode_row, parse_row};
 use super::sorted_keys::Key;
@@ -41,7 +40,7 @@ enum SelectedRow {
     /// In memory: newer than the checkpoint, or built from the key index for `keys_only`.
     InMemory(Bytes),
     /// In the checkpoint.
-    Stored(Revision),
+    Stored(IndexEntry),
 }
 
 impl SelectedRow {
@@ -51,7 +50,7 @@ impl SelectedRow {
             SelectedRow::InMemory(row) => {
                 SelectedRow::InMemory(projection.project(&row).unwrap_or(row))
             }
-            SelectedRow::Stored(revision) => SelectedRow::Stored(revision),
+            SelectedRow::Stored(entry) => SelectedRow::Stored(entry),
         }
     }
 }
@@ -140,8 +139,8 @@ impl Rows {
         for selected in self.first.take().into_iter().chain(self.rest.by_ref()) {
             let wants_more = match selected {
                 SelectedRow::InMemory(row) => each(&row),
-                SelectedRow::Stored(revision) => {
-                    let row = source.stored_ref(revision)?;
+                SelectedRow::Stored(entry) => {
+                    let row = source.stored_ref(entry.revision())?;
                     let projected = self.projection.project(row);
                     each(projected.as_deref().unwrap_or(row))
                 }
@@ -153,7 +152,8 @@ impl Rows {
         Ok(())
     }
 
-    /// Calls `each` with the encoded length of every remaining row, without consuming any.
+    /// Calls `each` with the encoded length of every remaining row, without consuming any. The
+    /// key index knows the length of a whole row, so only projected ones are read.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
@@ -162,12 +162,12 @@ impl Rows {
         for (nth, selected) in (1..).zip(self.first.iter().chain(self.rest.as_slice())) {
             each(match selected {
                 SelectedRow::InMemory(row) => row.len(),
-                SelectedRow::Stored(revision) if self.projection == Projection::Whole => {
-                    source.stored_len(*revision)?
+                SelectedRow::Stored(entry) if self.projection == Projection::Whole => {
+                    entry.row_bytes()
                 }
-                SelectedRow::Stored(revision) => self
+                SelectedRow::Stored(entry) => self
                     .projection
-                    .project(source.stored_ref(*revision)?)
+                    .project(source.stored_ref(entry.revision())?)
                     .map_or(0, |row| row.len()),
             });
             source.on_row_read(nth);
@@ -280,7 +280,9 @@ impl Selection {
         for (nth, selected) in (1..).zip(std::mem::take(&mut self.rest)) {
             let rank = match &selected {
                 SelectedRow::InMemory(row) => sorter.rank(row, nth),
-                SelectedRow::Stored(revision) => sorter.rank(source.stored_ref(*revision)?, nth),
+                SelectedRow::Stored(entry) => {
+                    sorter.rank(source.stored_ref(entry.revision())?, nth)
+                }
             };
             source.on_row_read(nth);
             let Some(rank) = rank else { continue };
@@ -317,8 +319,8 @@ impl Selection {
         for (nth, row) in (1..).zip(self.iter()) {
             let row = match row {
                 SelectedRow::InMemory(row) => row.clone(),
-                SelectedRow::Stored(revision) => {
-                    let row = source.stored_ref(*revision)?;
+                SelectedRow::Stored(entry) => {
+                    let row = source.stored_ref(entry.revision())?;
                     self.projection.project(row).unwrap_or_else(|| Bytes::copy_from_slice(row))
                 }
             };
@@ -398,18 +400,18 @@ fn as_count(count: usize) -> i64 {
     i64::try_from(count).expect("the key count fits in i64")
 }
 
-/// A key in the range that exists at the requested revision, with the revision of its row.
+/// A key in the range that exists at the requested revision, with the entry of its row.
 struct Found<'s> {
     key: Key<'s>,
     index: &'s KeyIndex,
-    revision: Revision,
+    entry: IndexEntry,
 }
 
 impl Found<'_> {
     /// `create_revision` and `version`, if the row belongs to the key's newest generation. The key
     /// index does not record them for older generations.
     fn described(&self) -> Option<KeyMetadata> {
-        self.index.describe(self.revision)
+        self.index.describe(self.entry.revision())
     }
 
     fn metadata(&self) -> KeyMetadata {
@@ -444,7 +446,7 @@ pub(super) fn select_rows(
     let found = || {
         state
             .keys(&range)
-            .filter_map(move |(key, index)| Some(Found { key, index, revision: index.at(at)? }))
+            .filter_map(move |(key, index)| Some(Found { key, index, entry: index.entry_at(at)? }))
     };
     if request.count_only {
         selection.count = state.index.count(&range, at);
@@ -488,7 +490,7 @@ pub(super) fn select_rows(
             break;
         }
         selection.count += 1;
-        if index_filter.passes(found.revision.main, || found.metadata().create_revision) {
+        if index_filter.passes(found.entry.revision().main, || found.metadata().create_revision) {
             wanted.push(found);
         }
     }
@@ -527,14 +529,14 @@ fn select_row(
         return SelectedRow::InMemory(encode_row(&RowFields {
             key: scratch,
             create_revision: metadata.create_revision,
-            mod_revision: found.revision.main,
+            mod_revision: found.entry.revision().main,
             version: metadata.version,
             ..RowFields::default()
         }));
     }
-    match state.recent.get(found.revision) {
+    match state.recent.get(found.entry.revision()) {
         Some(row) => SelectedRow::InMemory(projection.project(row).unwrap_or_else(|| row.clone())),
-        None => SelectedRow::Stored(found.revision),
+        None => SelectedRow::Stored(found.entry),
     }
 }
 
@@ -582,7 +584,7 @@ impl Filter {
 /// Sorts by a field that the key index records. Equal rows stay in key order.
 fn sort(found: &mut [Found<'_>], descend: bool, target: SortTarget) {
     let rank = |found: &Found<'_>| match target {
-        SortTarget::Mod => found.revision.main,
+        SortTarget::Mod => found.entry.revision().main,
         SortTarget::Create => found.metadata().create_revision,
         SortTarget::Version => found.metadata().version,
         SortTarget::Key | SortTarget::Value => {

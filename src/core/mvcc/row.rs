@@ -142,6 +142,11 @@ pub fn key_of(mut row: &[u8]) -> &[u8] {
     length.and_then(|length| row.get(..length)).unwrap_or_default()
 }
 
+/// Whether a valid row is a tombstone, which ends after its key.
+pub(crate) fn is_tombstone(row: &[u8]) -> bool {
+    key_in_row(key_of(row)).end == row.len()
+}
+
 /// The byte range of `key` in its encoded row. The key is the first field, after a tag byte and its
 /// length.
 pub fn key_in_row(key: &[u8]) -> Range<usize> {
@@ -196,7 +201,9 @@ mod tests {
     fn tombstone_holds_only_the_key() {
         let row = encode_row(&RowFields { key: b"gone", ..RowFields::default() });
         assert_eq!(row[..], *b"\x0a\x04gone");
-        assert!(RowFields::parse(&row).unwrap().is_tombstone());
+        assert!(RowFields::parse(&row).unwrap().is_tombstone() && is_tombstone(&row));
+        let put = RowFields { key: b"gone", create_revision: 1, ..RowFields::default() };
+        assert!(!is_tombstone(&encode_row(&put)));
     }
 
     #[test]

@@ -5,13 +5,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockReadGuard};
 
 use super::Revision;
+use super::key_range::KeyRange;
+use super::row::key_of;
+use super::row_batch::RowBatch;
 use super::state::{Pruning, State};
 use super::store::{COMPACTED, REVISION, Store};
-use super::stored::StoredRows;
+use super::stored::STEP_ROWS;
 use crate::error::Fault;
 
-/// A view of the store at one revision, read page by page. It holds no lock, read transaction or
-/// rows between pages.
+/// A view of the store at one revision, read page by page. It holds no lock and no read transaction
+/// between pages.
 ///
 /// Compaction removes rows gradually, so the checkpoint may hold only some of a key's compacted
 /// rows. A snapshot with a put but without its tombstone would resurrect the key. The snapshot
@@ -23,6 +26,8 @@ pub struct StoreSnapshot {
     compacted: i64,
     /// The first row of the next page; `None` after the last page.
     next: Option<Revision>,
+    /// The buffer of a page.
+    batch: RowBatch,
     /// [`State::snapshots_installed`] when this snapshot was opened.
     snapshots_installed: u64,
     /// No compacted row was awaiting removal when the snapshot was opened, so every row is in the
@@ -39,6 +44,7 @@ impl Store {
             at: state.current,
             compacted: state.compacted,
             next: Some(Revision::default()),
+            batch: RowBatch::default(),
             snapshots_installed: state.snapshots_installed,
             is_fully_compacted: state.pruning == Pruning::Done && state.garbage.is_empty(),
             _open_snapshots: self.open_snapshots.clone(),
@@ -102,7 +108,7 @@ impl StoreSnapshot {
     }
 
     /// Calls `each(revision, row)` for the next rows in revision order, until they total
-    /// `max_bytes`. Returns whether more pages follow.
+    /// `max_bytes`. No lock is held meanwhile. Returns whether more pages follow.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read, or if another snapshot has been installed in the
@@ -112,52 +118,49 @@ impl StoreSnapshot {
         max_bytes: usize,
         mut each: impl FnMut(Revision, &[u8]),
     ) -> Result<bool, Fault> {
-        let mut is_empty = true;
-        // Keep reading if every row was skipped, so that only the last page can be empty.
-        while is_empty && let Some(from) = self.next.take() {
-            let mut emit = |state: &State, revision: Revision, row: &[u8]| {
+        while let Some(from) = self.next.take() {
+            let state = lock_state(&self.store, self.snapshots_installed)?;
+            self.next = self.batch.read(state, from, self.at, max_bytes)?;
+            let state = lock_state(&self.store, self.snapshots_installed)?;
+            if !self.is_fully_compacted {
                 // Only compaction removes rows from the index, so newer rows need no lookup.
-                let is_indexed = || {
-                    state
-                        .index
-                        .get(super::row::parse_row(row).key)
-                        .is_some_and(|index| index.contains(revision))
-                };
-                if revision.main > self.compacted || self.is_fully_compacted || is_indexed() {
-                    is_empty = false;
+                self.batch.retain(|revision, row| {
+                    revision.main > self.compacted
+                        || state.index.get(key_of(row)).is_some_and(|key| key.contains(revision))
+                });
+            }
+            drop(state);
+            // Keep reading if every row was skipped, so that only the last page can be empty.
+            if !self.batch.is_empty() {
+                for (revision, row) in self.batch.iter() {
                     each(revision, row);
                 }
-            };
-            let state = lock_state(&self.store, self.snapshots_installed)?;
-            let next = if state.recent.covers(from) {
-                let mut bytes = 0;
-                let mut next = None;
-                for (revision, row) in state.recent.from(from) {
-                    if bytes >= max_bytes || revision.main > self.at {
-                        next = Some(revision);
-                        break;
-                    }
-                    bytes += row.len();
-                    emit(&state, revision, &row);
-                }
-                next
-            } else {
-                let backend = state.backend.clone();
-                let boundary = state.recent.first();
-                // Release the lock before opening a reader. Defragmentation waits for open readers
-                // and blocks new ones, so holding the lock would stall the whole store.
-                drop(state);
-                let StoredRows { rows, next } =
-                    StoredRows::read(backend.reader()?, from, boundary, max_bytes)?;
-                let state = lock_state(&self.store, self.snapshots_installed)?;
-                rows.iter()
-                    .filter(|(revision, _)| revision.main <= self.at)
-                    .for_each(|(revision, row)| emit(&state, *revision, row));
-                next.or(boundary)
-            };
-            self.next = next.filter(|next| next.main <= self.at);
+                break;
+            }
         }
         Ok(self.next.is_some())
+    }
+
+    /// The revisions of the rows up to main revision `main`, in order. They come from the key index,
+    /// so no row is read.
+    ///
+    /// # Errors
+    /// A fault if another snapshot has been installed in the store.
+    pub(crate) fn revisions_through(&self, main: i64) -> Result<Vec<Revision>, Fault> {
+        let last = main.min(self.at);
+        let mut revisions = Vec::new();
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            let state = lock_state(&self.store, self.snapshots_installed)?;
+            let mut keys = state.keys(&KeyRange::From(&from));
+            for (_, index) in keys.by_ref().take(STEP_ROWS) {
+                let written = index.entries().iter().map(|entry| entry.revision());
+                revisions.extend(written.take_while(|revision| revision.main <= last));
+            }
+            next = keys.next().map(|(key, _)| key.to_vec());
+        }
+        revisions.sort_unstable();
+        Ok(revisions)
     }
 
     /// The names and values of the `Meta` table entries that a checkpoint built from this snapshot

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::Revision;
 use super::gaps::Gaps;
 use super::hash_cache::{UnhashedCompaction, push_bounded};
-use super::key_index::{KeyIndex, KeyMetadata};
+use super::key_index::{IndexEntry, KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
 use super::key_set::KeySet;
 use super::key_tree::{Iter, KeyTree};
@@ -40,7 +40,10 @@ pub(super) struct State {
     /// The progress of pruning the index for `compacted`.
     pub pruning: Pruning,
     /// The revisions that the current pruning pass has removed from the index, one list per step.
-    pub pruned: Vec<Vec<Revision>>,
+    pub pruned: Vec<Vec<IndexEntry>>,
+    /// The compacted revision of the last complete pass. A key that was last written before it has
+    /// nothing left to prune.
+    pruned_for: i64,
     /// Pruned revisions whose rows a checkpoint still has to delete, oldest pass first.
     pub garbage: VecDeque<Garbage>,
     /// `current` and `compacted` as of the last checkpoint; `None` before the first one.
@@ -70,24 +73,24 @@ pub(super) enum Pruning {
 pub(super) struct Garbage {
     /// The compacted revision that the pass pruned for.
     pub compacted: i64,
-    revisions: Vec<Revision>,
+    revisions: Vec<IndexEntry>,
     /// The number of leading `revisions` whose rows have been deleted.
     removed: usize,
 }
 
 impl Garbage {
     /// Merges the steps of a pass. This sorts, so do not call it under the store's lock.
-    pub fn new(compacted: i64, pruned: Vec<Vec<Revision>>) -> Garbage {
+    pub fn new(compacted: i64, pruned: Vec<Vec<IndexEntry>>) -> Garbage {
         let mut revisions = Vec::with_capacity(pruned.iter().map(Vec::len).sum());
         for step in pruned {
             revisions.extend(step);
         }
-        revisions.sort_unstable();
+        revisions.sort_unstable_by_key(|entry| entry.revision());
         Garbage { compacted, revisions, removed: 0 }
     }
 
     /// The revisions whose rows still have to be deleted.
-    pub fn left(&self) -> &[Revision] {
+    pub fn left(&self) -> &[IndexEntry] {
         &self.revisions[self.removed..]
     }
 }
@@ -130,6 +133,7 @@ impl State {
             unhashed: VecDeque::new(),
             pruning: Pruning::Done,
             pruned: Vec::new(),
+            pruned_for: -1,
             garbage: VecDeque::new(),
             checkpointed: None,
             has_pending_checkpoint: false,
@@ -173,27 +177,27 @@ impl State {
     /// Writes `key` at `revision`.
     pub fn put(&mut self, revision: Revision, key: &[u8], value: &[u8], lease: i64) -> Change {
         let mut prev = None;
-        let mut create_revision = revision.main;
-        let mut version = 1;
+        let mut fields = RowFields {
+            key,
+            create_revision: revision.main,
+            mod_revision: revision.main,
+            version: 1,
+            value,
+            lease,
+        };
         self.index.append(key, &mut |index| {
             // A put after a delete in the same transaction starts a new generation and has no
             // prev_kv.
             if let Some(index) = index
                 && let Some(live) = index.live()
             {
-                (prev, create_revision, version) =
-                    (index.before(revision.main), live.create_revision, live.version + 1);
+                prev = index.before(revision.main);
+                fields.create_revision = live.create_revision;
+                fields.version = live.version + 1;
             }
-            KeyMetadata { revision, create_revision, version }
+            KeyMetadata::of(revision, &fields, fields.encoded_len())
         });
-        let row = encode_row(&RowFields {
-            key,
-            create_revision,
-            mod_revision: revision.main,
-            version,
-            value,
-            lease,
-        });
+        let row = encode_row(&fields);
         self.recent.push(revision, row.clone());
         Change { revision, key: key_of(&row, key), row, lease, deleted: false, prev }
     }
@@ -231,7 +235,7 @@ impl State {
                 .filter(|index| index.live().is_some())
                 .expect("the key to delete must exist")
                 .before(revision.main);
-            KeyMetadata::tombstone(revision)
+            KeyMetadata::tombstone(revision, key)
         });
         prev
     }
@@ -255,7 +259,7 @@ impl State {
         let mut empty = Vec::new();
         let mut visited = 0;
         let mut next = Pruning::Walked;
-        self.index.visit_from(from, &mut |key, index| {
+        self.index.visit_from(from, self.pruned_for, &mut |key, index| {
             if visited == limit || dropped.len() >= limit {
                 next = Pruning::From(key.to_vec().into());
                 return ControlFlow::Break(());
@@ -266,6 +270,9 @@ impl State {
             }
             ControlFlow::Continue(())
         });
+        if next == Pruning::Walked {
+            self.pruned_for = self.compacted;
+        }
         self.pruning = next;
         for key in empty {
             self.index.remove(&key);

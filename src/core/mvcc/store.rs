@@ -18,7 +18,7 @@ use super::loader::Loader;
 use super::recent::{ROW_OVERHEAD, Recent};
 use super::row::{RowFields, key_of};
 use super::state::{Garbage, Pruning, State};
-use super::stored::{STEP_ROWS, validate_row};
+use super::stored::validate_row;
 use crate::backend::{Backend, Reader, Size, Table, WriteError, Writer};
 use crate::error::Fault;
 use crate::memory::Budget;
@@ -166,14 +166,7 @@ impl Store {
             gaps.add(last.main.max(1), revision.main - 1);
             last = revision;
             each_row(revision, &fields);
-            loader.add(
-                fields.key,
-                KeyMetadata {
-                    revision,
-                    create_revision: fields.create_revision,
-                    version: fields.version,
-                },
-            );
+            loader.add(fields.key, KeyMetadata::of(revision, &fields, row.len()));
             if fields.lease != 0 {
                 leased.push((revision, fields.lease));
             }
@@ -377,31 +370,15 @@ impl Store {
     }
 
     /// The bytes of compacted rows that the file still holds. A
-    /// [backlog](Store::has_compaction_backlog) is deleted whatever its size, so it is not read,
-    /// and gives 0. Blocks on the disk.
-    ///
-    /// # Errors
-    /// A fault if the checkpoint cannot be read.
-    pub(crate) fn measure_compacted(&self) -> Result<u64, Fault> {
+    /// [backlog](Store::has_compaction_backlog) is deleted whatever its size, so it gives 0.
+    pub(crate) fn compacted_bytes(&self) -> u64 {
         let state = self.state();
         if state.garbage_len() > MAX_GARBAGE_ROWS {
-            return Ok(0);
+            return 0;
         }
         let compacted = state.garbage.iter().flat_map(Garbage::left);
-        let stored: Vec<Revision> =
-            compacted.filter(|row| !state.recent.covers(**row)).copied().collect();
-        let backend = state.backend.clone();
-        drop(state);
-        let mut bytes = 0;
-        for step in stored.chunks(STEP_ROWS) {
-            let mut reader = backend.reader()?;
-            for revision in step {
-                bytes += reader
-                    .value_len(Table::Row, &revision.to_key())?
-                    .map_or(0, |len| (len + ROW_OVERHEAD) as u64);
-            }
-        }
-        Ok(bytes)
+        let stored = compacted.filter(|row| !state.recent.covers(row.revision()));
+        stored.map(|row| (row.row_bytes() + ROW_OVERHEAD) as u64).sum()
     }
 
     /// Captures the changes for the next checkpoint. Only one may be in progress: call
@@ -453,7 +430,7 @@ impl Store {
             stored <= MAX_DELETES_PER_CHECKPOINT
         };
         let removed: Vec<Revision> =
-            old.flat_map(Garbage::left).copied().take_while(fits).collect();
+            old.flat_map(Garbage::left).map(|row| row.revision()).take_while(fits).collect();
         let mut released = Vec::new();
         for revision in &removed {
             // A compacted row that is still in memory need not be written. Delete it from disk

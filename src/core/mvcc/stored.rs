@@ -32,10 +32,6 @@ impl RowSource<'_> {
         }
     }
 
-    pub fn stored_len(&mut self, revision: Revision) -> Result<usize, Fault> {
-        self.reader()?.value_len(Table::Row, &revision.to_key())?.ok_or_else(|| missing(revision))
-    }
-
     /// Closes the reader every [`STEP_ROWS`] rows; `rows` is the count so far in this pass.
     /// Defragmentation waits for open readers and blocks new ones, so none may stay open for long.
     /// The next reader sees the same rows, because they are pinned or the store is locked.
@@ -57,42 +53,10 @@ pub(super) fn missing(revision: Revision) -> Fault {
     ))
 }
 
-/// A batch of rows read from the checkpoint without the store's lock.
-pub(super) struct StoredRows {
-    pub rows: Vec<(Revision, Vec<u8>)>,
-    /// The revision to continue from, if rows remain before the end.
-    pub next: Option<Revision>,
-}
-
-impl StoredRows {
-    /// Reads rows from `from` up to but excluding `end`. Stops after `max_bytes` or [`STEP_ROWS`]
-    /// rows.
-    ///
-    /// # Errors
-    /// A fault if the checkpoint cannot be read.
-    pub fn read(
-        reader: Reader,
-        from: Revision,
-        end: Option<Revision>,
-        max_bytes: usize,
-    ) -> Result<StoredRows, Fault> {
-        let mut read = StoredRows { rows: Vec::new(), next: None };
-        let mut bytes = 0;
-        reader.scan(Table::Row, &from.to_key(), |key, row| {
-            let (revision, _) = validate_row(key, row)?;
-            if end.is_some_and(|end| revision >= end) {
-                return Ok(false);
-            }
-            if read.rows.len() == STEP_ROWS || bytes >= max_bytes {
-                read.next = Some(revision);
-                return Ok(false);
-            }
-            bytes += row.len();
-            read.rows.push((revision, row.to_vec()));
-            Ok(true)
-        })?;
-        Ok(read)
-    }
+/// Decodes the key of a row in a checkpoint that has been loaded. The load has validated every row,
+/// and a scan compares each page with the ledger, so the row needs no other check.
+pub(super) fn revision_of(key: &[u8]) -> Result<Revision, Fault> {
+    Revision::from_key(key).ok_or_else(|| invalid(key))
 }
 
 /// Decodes and validates a key and row from the checkpoint. An invalid one is a corruption fault.
@@ -102,13 +66,13 @@ pub(super) fn validate_row<'r>(
 ) -> Result<(Revision, RowFields<'r>), Fault> {
     let revision = Revision::from_key(key);
     let fields = RowFields::parse(row);
-    match revision.zip(fields).filter(|(revision, fields)| fields.is_valid(revision.main)) {
-        Some(valid) => Ok(valid),
-        None => {
-            let name = HEXLOWER.encode(key);
-            Err(Fault::corrupt(format!(
-                "checkpoint row {name} is invalid: it was written by a newer version or modified externally"
-            )))
-        }
-    }
+    let valid = revision.zip(fields).filter(|(revision, fields)| fields.is_valid(revision.main));
+    valid.ok_or_else(|| invalid(key))
+}
+
+fn invalid(key: &[u8]) -> Fault {
+    let name = HEXLOWER.encode(key);
+    Fault::corrupt(format!(
+        "checkpoint row {name} is invalid: it was written by a newer version or modified externally"
+    ))
 }

@@ -326,17 +326,11 @@ impl Store {
             .try_for_each(|revision| state.gaps.check_read(revision, state.compacted))
     }
 
-    /// The total size of the current rows of `keys`, in bytes. May wait for the disk.
-    pub(crate) fn row_bytes(&self, keys: &[&[u8]]) -> Result<usize, Fault> {
-        let mut bytes = 0_usize;
-        for key in keys {
-            if let Ok(mut found) =
-                self.range(&RangeRequest { key: key.to_vec().into(), ..RangeRequest::default() })?
-            {
-                found.rows.lengths(|length| bytes = bytes.saturating_add(length))?;
-            }
-        }
-        Ok(bytes)
+    /// The total size of the current rows of `keys`, in bytes.
+    pub(crate) fn row_bytes(&self, keys: &[&[u8]]) -> usize {
+        let state = self.state();
+        let rows = keys.iter().filter_map(|key| state.live(key));
+        rows.fold(0, |bytes: usize, row| bytes.saturating_add(row.row_bytes))
     }
 
     /// Executes a transaction whose branches contain only ranges, without going through the Raft

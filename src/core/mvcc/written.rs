@@ -12,8 +12,12 @@ use super::Revision;
 use super::key_range::KeyRange;
 use super::key_tree::KeyTree;
 
-/// The cost of descending to a range. Visiting a key and noting a revision take one step each.
-const STEPS_PER_RANGE: usize = 32;
+/// The search gives up after this many steps. Passing a key that has not changed takes one.
+const MAX_STEPS: usize = 1 << 18;
+/// The cost of descending to a range.
+const STEPS_PER_RANGE: usize = 256;
+/// The cost of noting and sorting a revision.
+const STEPS_PER_REVISION: usize = if cfg!(test) { 128 } else { 16 };
 
 /// Distinct revisions in ascending order. They are sorted as they are taken, because a page of
 /// history may need only the first few.
@@ -21,24 +25,19 @@ pub(super) struct Written(BinaryHeap<Reverse<Revision>>);
 
 impl Written {
     /// The revisions in `ranges` from main revision `from` on; `None` if finding them takes more
-    /// than `max_steps`.
-    pub fn find(
-        index: &KeyTree,
-        ranges: &[KeyRange<'_>],
-        from: i64,
-        max_steps: usize,
-    ) -> Option<Written> {
+    /// than [`MAX_STEPS`].
+    pub fn find(index: &KeyTree, ranges: &[KeyRange<'_>], from: i64) -> Option<Written> {
         let mut revisions = Vec::new();
         let mut steps = 0;
         let mut spend = |more: usize| {
             steps += more;
-            if steps > max_steps { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if steps > MAX_STEPS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         for range in ranges {
             spend(STEPS_PER_RANGE).continue_value()?;
             let visited = index.visit_written(range, from, &mut |key| {
                 let entries = key.written_from(from);
-                spend(1 + entries.len())?;
+                spend(1 + entries.len() * STEPS_PER_REVISION)?;
                 revisions.extend(entries.iter().map(|entry| Reverse(entry.revision())));
                 ControlFlow::Continue(())
             });

@@ -73,9 +73,9 @@ fn dispatch<'s>(scope: &'s Scope<'s, '_>, shared: &'s Shared, job: Job) {
 pub(super) fn run_job(shared: &Shared, job: Job) {
     let outcome = match job {
         Job::Checkpoint(batch) => write_checkpoint(shared, batch),
-        Job::Prune => prune(shared)
-            .and_then(|()| shared.state.store.measure_compacted())
-            .map(|bytes| Some(Outcome::Pruned(bytes))),
+        Job::Prune => {
+            prune(shared).map(|()| Some(Outcome::Pruned(shared.state.store.compacted_bytes())))
+        }
         Job::Hash(revision, responder) => hash(shared, revision, responder),
         Job::CommitSnapshot(commit) => {
             commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied)))
@@ -146,7 +146,7 @@ fn write_checkpoint(
             let took = shared.host.clock.now().saturating_sub(started);
             log::debug!(applied:% = applied, took:? = took; "checkpoint written");
             let blocked = batch.rows.leaves_garbage() && !batch.rows.removes_rows();
-            let compacted_bytes = shared.state.store.measure_compacted()?;
+            let compacted_bytes = shared.state.store.compacted_bytes();
             Ok(Some(Outcome::Written { applied, took, blocked, compacted_bytes }))
         }
         Err(WriteError::Full(error)) => {

@@ -132,11 +132,7 @@ impl Shared {
         if keys.is_empty() {
             return Ok(None);
         }
-        let bytes = self.state.store.row_bytes(&keys).map_err(|fault| {
-            let fault = self.on_read_fault(fault);
-            log::warn!(error:% = fault; "cannot read the values that a request copies");
-            Error::Stopped
-        })?;
+        let bytes = self.state.store.row_bytes(&keys);
         let reservation = self.admission.reserve_copies(bytes)?;
         self.admission.check_resources(bytes as u64, || self.is_leader())?;
         Ok(Some(reservation))

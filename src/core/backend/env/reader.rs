@@ -10,9 +10,9 @@ use super::error::{fault, is_broken};
 use super::{Backend, Generation, Tree};
 use crate::backend::digest::SEAL_KEY;
 use crate::backend::ledger::{CheckedTree, Version};
-use crate::backend::parts::{self, Joiner, Missing, may_be_split};
+use crate::backend::parts::{Joiner, Missing, may_be_split};
 use crate::backend::sigbus::in_lmdb;
-use crate::backend::table::{CRC_BYTES, Table, checksum_fault, tree_key, verify_checksum};
+use crate::backend::table::{Table, checksum_fault, tree_key, verify_checksum};
 use crate::error::Fault;
 use crate::host::disk_reads::ReadGuard;
 use crate::metrics;
@@ -124,39 +124,6 @@ impl Reader {
             CheckedTree::of(&generation.ledger, version)?.check_path(key)?;
         }
         Ok(found)
-    }
-
-    /// Returns the length in bytes of the value at `key`, without reading all of it.
-    ///
-    /// # Errors
-    /// Fails if LMDB reports an error, or if the first part of a split row is corrupt.
-    pub(crate) fn value_len(&mut self, table: Table, key: &[u8]) -> Result<Option<usize>, Fault> {
-        tree_key(table, key, &mut self.key);
-        let _reading = ReadGuard::begin();
-        in_lmdb(|| self.find_len())
-    }
-
-    fn find_len(&mut self) -> Result<Option<usize>, Fault> {
-        let Reader { txn, generation, key, was_split, .. } = self;
-        let path = generation.ledger.path();
-        let tree = generation.tree();
-        if !(*was_split && may_be_split(key)) {
-            let stored = tree.get(txn, key).map_err(|e| fault(path, "read", &e))?;
-            if stored.is_some() || !may_be_split(key) {
-                return Ok(stored.map(|stored| stored.len().saturating_sub(CRC_BYTES)));
-            }
-        }
-        let next =
-            tree.get_greater_than_or_equal_to(txn, key).map_err(|e| fault(path, "read", &e))?;
-        let Some((found_key, stored)) = next else { return Ok(None) };
-        *was_split = found_key.len() > key.len();
-        match found_key.strip_prefix(&key[..]) {
-            Some([]) => Ok(Some(stored.len().saturating_sub(CRC_BYTES))),
-            Some([0]) => verify_checksum(found_key, stored)
-                .map(parts::whole_len)
-                .ok_or_else(|| checksum_fault(path, found_key)),
-            _ => Ok(None),
-        }
     }
 
     /// Calls `each(key, value)` for the rows of `table` in key order, starting at `from`, until it

@@ -56,15 +56,19 @@ impl<'a> CheckedTree<'a> {
         let bytes = self.read_page(number, kind)?;
         let page = Page::checked(&bytes, kind);
         let first = page.find(low);
+        // Only the first node can be below the range, and only the last page reaches beyond it.
+        let is_last = page.key(page.len() - 1) >= high;
         for at in first..page.len() {
             let key = page.key(at);
+            let is_beyond = is_last && key >= high;
             let continues = match kind {
                 // LMDB ignores the key of a branch page's first node.
                 Kind::Branch => {
-                    (at == first || key < high)
+                    (at == first || !is_beyond)
                         && self.scan_subtree(page.child(at), height - 1, (low, high), each)?
                 }
-                Kind::Leaf => key < low || key < high && self.visit(key, page.value(at), each)?,
+                Kind::Leaf if at == first && key < low => true,
+                Kind::Leaf => !is_beyond && self.visit(key, page.value(at), each)?,
             };
             if !continues {
                 return Ok(false);

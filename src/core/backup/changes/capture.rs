@@ -1,5 +1,7 @@
 //! Turns the difference between the end of a log and a view of the store into a piece.
 
+use std::io;
+
 use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, Digest, SHA256, digest};
@@ -113,32 +115,40 @@ pub fn write_piece(
 ) -> Result<(), Fault> {
     let mut pause = producer.throttle(&keyspace, Pace::Background);
     let mut context = Context::new(&SHA256);
+    let mut send = |chunk: &mut Vec<u8>| {
+        context.update(chunk);
+        producer.send(Chunk { bytes: std::mem::take(chunk).into(), remaining: 0 })
+    };
+    let failed = |error: io::Error| {
+        Fault::new(format!("cannot encode the changes after revision {}: {error}", header.from))
+    };
     let mut chunk = Vec::new();
-    let mut failure = header.write(&mut chunk).err();
-    keyspace.seek(if header.is_overtaken() { 0 } else { header.from + 1 });
+    header.write(&mut chunk).map_err(failed)?;
+    if header.is_overtaken() {
+        for revision in keyspace.revisions_through(header.from)? {
+            Record { revision, row: None }.write(&mut chunk).map_err(failed)?;
+            if chunk.len() >= BATCH_BYTES {
+                send(&mut chunk)?;
+            }
+        }
+    }
+    keyspace.seek(header.from + 1);
     loop {
+        let mut written = Ok(());
         let has_more = keyspace.page(BATCH_BYTES, |revision, row| {
-            let record = Record { revision, row: (revision.main > header.from).then_some(row) };
-            failure = failure.take().or_else(|| record.write(&mut chunk).err());
+            if written.is_ok() {
+                written = Record { revision, row: Some(row) }.write(&mut chunk);
+            }
         })?;
-        if let Some(error) = failure {
-            return Err(Fault::new(format!(
-                "cannot encode the changes after revision {}: {error}",
-                header.from
-            )));
-        }
+        written.map_err(failed)?;
         if !has_more {
-            chunk.push(END);
+            break;
         }
-        context.update(&chunk);
-        producer.send(Chunk { bytes: std::mem::take(&mut chunk).into(), remaining: 0 })?;
-        if !has_more {
-            drop(keyspace);
-            return producer.send(Chunk {
-                bytes: Bytes::copy_from_slice(context.finish().as_ref()),
-                remaining: 0,
-            });
-        }
+        send(&mut chunk)?;
         pause()?;
     }
+    chunk.push(END);
+    send(&mut chunk)?;
+    drop(keyspace);
+    producer.send(Chunk { bytes: Bytes::copy_from_slice(context.finish().as_ref()), remaining: 0 })
 }

@@ -22,6 +22,7 @@ impl Pair {
             revision: Revision::first_of(self.main),
             create_revision: i64::from(is_put),
             version: 1,
+            row_bytes: 0,
         };
         self.tree.append(key, &mut |index| {
             assert_eq!(index.map(KeyIndex::entries), self.model.get(key).map(KeyIndex::entries));
@@ -38,7 +39,7 @@ impl Pair {
         self.main += 1;
         let main = self.main;
         let mut empty = Vec::new();
-        self.tree.visit_from(first, &mut |key, index| {
+        self.tree.visit_from(first, 0, &mut |key, index| {
             if !index.compact(main, &mut Vec::new()) {
                 empty.push(key.to_vec());
             }

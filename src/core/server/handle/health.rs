@@ -292,12 +292,7 @@ impl Handle {
         if !sampled.latest().as_ref().is_some_and(is_current) {
             let shared = self.shared.clone();
             let before = figures.clone();
-            let measure = move || {
-                Some((
-                    shared.state.store.usage().map_err(|fault| shared.on_read_fault(fault)).ok()?,
-                    before,
-                ))
-            };
+            let measure = move || Some((shared.state.store.usage(), before));
             // A slow measurement continues, and serves a later call.
             let _ = sampled.refresh(USAGE_PATIENCE, measure);
         }
