@@ -17,7 +17,9 @@ const MAX_STEPS: usize = 1 << 18;
 /// The cost of descending to a range.
 const STEPS_PER_RANGE: usize = 256;
 /// The cost of noting and sorting a revision.
-const STEPS_PER_REVISION: usize = if cfg!(test) { 128 } else { 16 };
+const STEPS_PER_REVISION: usize = if cfg!(test) { 128 } else { 32 };
+/// Every page repeats the search, so a row also costs a step for this many of its bytes.
+const BYTES_PER_STEP: usize = 16;
 
 /// Distinct revisions in ascending order. They are sorted as they are taken, because a page of
 /// history may need only the first few.
@@ -36,10 +38,11 @@ impl Written {
         for range in ranges {
             spend(STEPS_PER_RANGE).continue_value()?;
             let visited = index.visit_written(range, from, &mut |key| {
-                let entries = key.written_from(from);
-                spend(1 + entries.len() * STEPS_PER_REVISION)?;
-                revisions.extend(entries.iter().map(|entry| Reverse(entry.revision())));
-                ControlFlow::Continue(())
+                for entry in key.written_from(from) {
+                    spend(STEPS_PER_REVISION + entry.row_bytes() / BYTES_PER_STEP)?;
+                    revisions.push(Reverse(entry.revision()));
+                }
+                spend(1)
             });
             visited.continue_value()?;
         }

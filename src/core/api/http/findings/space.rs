@@ -1,8 +1,8 @@
 //! Checks the quota, the disk's free space, the limits on memory and connections, and the NOSPACE
 //! alarm.
 //!
-//! The largest key prefixes are estimated from a sample that includes old revisions. Namespaces and
-//! keys are shown only to a caller who may read them.
+//! The sizes of key prefixes include old revisions. Namespaces and keys are shown only to a caller
+//! who may read them.
 
 use std::time::Duration;
 
