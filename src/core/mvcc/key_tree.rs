@@ -17,7 +17,8 @@
 //!
 //! A node has at most 64 keys, or fewer if they exceed 16 KiB. It stores their shared prefix once,
 //! and the first four bytes of each suffix as an integer, so a search compares the prefix once and
-//! then mostly integers. A node's arrays grow by a quarter and are trimmed when it splits, so
+//! then mostly integers. A full node splits where those integers change, such as between two
+//! namespaces, so that both parts get longer prefixes. A node's arrays grow by a quarter and are trimmed when it splits, so
 //! memory use depends little on the order of writes. Only compaction removes keys; a node that
 //! falls below 16 keys and 4 KiB merges with a neighbour.
 //!
@@ -414,12 +415,26 @@ impl Node {
         children
     }
 
-    /// Splits child `at` in the middle. Neither half keeps spare capacity, because keys that arrive
-    /// in order never return to one of them.
+    /// The position of the first key that a split takes from this node. A node that has outgrown
+    /// [`MAX_KEYS`] by one key is split between two groups of keys, such as namespaces, so that each
+    /// part gets a long prefix.
+    fn split_position(&self) -> usize {
+        let len = self.keys.len();
+        let is_any_part_valid = len == MAX_KEYS + 1 && self.keys.size() <= MAX_BYTES;
+        let is_branch = matches!(self.items, Items::Branch(_));
+        match self.keys.boundary() {
+            // A branch passes that key to its parent, and its second part needs another.
+            Some(at) if is_any_part_valid => at.min(len - 1 - usize::from(is_branch)),
+            _ => len / 2,
+        }
+    }
+
+    /// Splits child `at`. Neither part keeps spare capacity, because keys that arrive in order
+    /// never return to one of them.
     fn split_child(&mut self, at: usize) {
         let children = self.children();
         let left = &mut children[at];
-        let middle = left.keys.len() / 2;
+        let middle = left.split_position();
         let len = left.keys.len();
         let mut separator = left.keys.get(middle).to_vec();
         let right = match &mut left.items {

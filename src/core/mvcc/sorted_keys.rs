@@ -93,17 +93,25 @@ impl SortedKeys {
         self.prefix_len + shared_len(self.suffix(first), self.suffix(second))
     }
 
+    /// The position nearest to the middle at which the [`head`] changes. Either side of it has a
+    /// longer prefix than all keys together, or heads that tell its keys apart.
+    pub fn boundary(&self) -> Option<usize> {
+        let boundaries =
+            (1..self.len()).filter(|at| self.slots[at - 1].head != self.slots[*at].head);
+        boundaries.min_by_key(|at| at.abs_diff(self.len() / 2))
+    }
+
     /// The position of `key`, or as the error the position at which to insert it.
     pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(suffix) = key.strip_prefix(self.prefix()) else {
             return Err(if key < self.prefix() { 0 } else { self.len() });
         };
         let head = head(suffix);
-        let mut low = self.slots.partition_point(|slot| slot.head < head);
-        let mut high = low + self.slots[low..].iter().take_while(|slot| slot.head == head).count();
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
-            match self.suffix(middle).cmp(suffix) {
+            match self.slots[middle].head.cmp(&head).then_with(|| self.suffix(middle).cmp(suffix)) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,

@@ -161,6 +161,24 @@ fn every_key_and_separator_works_as_a_bound() {
     }
 }
 
+#[test]
+fn leaves_end_where_namespaces_do() {
+    fn leaves(node: &Node) -> Vec<&SortedKeys> {
+        match &node.items {
+            Items::Leaf(_) => vec![&node.keys],
+            Items::Branch(children) => children.iter().flat_map(leaves).collect(),
+        }
+    }
+    let mut pair = Pair::default();
+    for n in 0..2000 {
+        pair.write(format!("/team-{}/settings-{n:07}", n % 7).as_bytes(), true);
+    }
+    pair.check();
+    for keys in leaves(&pair.tree.root) {
+        assert!(keys.shared_len(0, keys.len() - 1) >= "/team-0/settings-".len());
+    }
+}
+
 /// The heap bytes of a subtree whose keys have one revision each, with 16 bytes of overhead per
 /// allocation.
 fn heap_bytes(node: &Node) -> usize {
