@@ -5,9 +5,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use prost::encoding::{
-    DecodeContext, WireType, decode_key, decode_varint, encoded_len_varint, skip_field,
-};
+use prost::encoding::{DecodeContext, WireType, decode_key, encoded_len_varint, skip_field};
 
 use crate::pb::field;
 
@@ -40,31 +38,20 @@ impl<'a> RowFields<'a> {
     pub fn parse(row: &'a [u8]) -> Option<RowFields<'a>> {
         let mut fields = RowFields::default();
         let mut rest = row;
-        while !rest.is_empty() {
-            let (tag, wire) = decode_key(&mut rest).ok()?;
-            match (tag, wire) {
-                (KEY | VALUE, WireType::LengthDelimited) => {
-                    let len = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-                    let (bytes, after) = rest.split_at_checked(len)?;
-                    rest = after;
-                    if tag == KEY {
-                        fields.key = bytes;
-                    } else {
-                        fields.value = bytes;
-                    }
+        // The tag of each known field is one byte.
+        while let Some((&tag, mut after)) = rest.split_first() {
+            match (u32::from(tag >> 3), WireType::try_from(u64::from(tag & 7)).ok()?) {
+                (KEY, WireType::LengthDelimited) => fields.key = take_bytes(&mut after)?,
+                (CREATE_REVISION, WireType::Varint) => {
+                    fields.create_revision = take_number(&mut after)?;
                 }
-                (CREATE_REVISION | MOD_REVISION | VERSION | LEASE, WireType::Varint) => {
-                    let number = decode_varint(&mut rest).ok()?.cast_signed();
-                    match tag {
-                        CREATE_REVISION => fields.create_revision = number,
-                        MOD_REVISION => fields.mod_revision = number,
-                        VERSION => fields.version = number,
-                        _ => fields.lease = number,
-                    }
-                }
-                (KEY | CREATE_REVISION | MOD_REVISION | VERSION | VALUE | LEASE, _) => return None,
-                _ => skip_field(wire, tag, &mut rest, DecodeContext::default()).ok()?,
+                (MOD_REVISION, WireType::Varint) => fields.mod_revision = take_number(&mut after)?,
+                (VERSION, WireType::Varint) => fields.version = take_number(&mut after)?,
+                (VALUE, WireType::LengthDelimited) => fields.value = take_bytes(&mut after)?,
+                (LEASE, WireType::Varint) => fields.lease = take_number(&mut after)?,
+                _ => after = skip_unknown_field(rest)?,
             }
+            rest = after;
         }
         Some(fields)
     }
@@ -111,6 +98,25 @@ impl<'a> RowFields<'a> {
     }
 }
 
+#[inline(always)]
+fn take_number(rest: &mut &[u8]) -> Option<i64> {
+    field::take_varint(rest).map(u64::cast_signed)
+}
+
+#[inline(always)]
+fn take_bytes<'r>(rest: &mut &'r [u8]) -> Option<&'r [u8]> {
+    let length = usize::try_from(field::take_varint(rest)?).ok()?;
+    rest.split_off(..length)
+}
+
+/// Returns the bytes after the first field. `None` if that is malformed or has a known number.
+#[cold]
+fn skip_unknown_field(mut rest: &[u8]) -> Option<&[u8]> {
+    let (number, wire_type) = decode_key(&mut rest).ok().filter(|(number, _)| *number > LEASE)?;
+    skip_field(wire_type, number, &mut rest, DecodeContext::default()).ok()?;
+    Some(rest)
+}
+
 /// Parses a row that is known to be valid.
 pub(super) fn parse_row(row: &[u8]) -> RowFields<'_> {
     RowFields::parse(row).expect("rows are validated when written and when loaded")
@@ -135,11 +141,10 @@ pub fn encode_delete(key: &[u8], mod_revision: i64) -> Bytes {
 }
 
 /// The key of an encoded row: its first field. Empty if there is none.
-pub fn key_of(mut row: &[u8]) -> &[u8] {
+#[inline]
+pub fn key_of(row: &[u8]) -> &[u8] {
     // Skip the tag, which is one byte for field 1.
-    row = row.get(1..).unwrap_or_default();
-    let length = decode_varint(&mut row).ok().and_then(|length| usize::try_from(length).ok());
-    length.and_then(|length| row.get(..length)).unwrap_or_default()
+    take_bytes(&mut row.get(1..).unwrap_or_default()).unwrap_or_default()
 }
 
 /// Whether a valid row is a tombstone, which ends after its key.
@@ -230,6 +235,13 @@ mod tests {
         assert_eq!(RowFields::parse(&row[..3]), None);
         // prost also rejects a known field with the wrong wire type.
         assert_eq!(RowFields::parse(&[(KEY << 3) as u8, 5]), None);
+    }
+
+    #[test]
+    fn unknown_fields_are_skipped() {
+        // Field 7 is a number, and field 20 has a tag of two bytes.
+        let fields = RowFields::parse(b"\x38\x01\x0a\x01k\xa2\x01\x02ab\x20\x03");
+        assert_eq!(fields, Some(RowFields { key: b"k", version: 3, ..RowFields::default() }));
     }
 
     #[test]

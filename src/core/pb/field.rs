@@ -1,10 +1,9 @@
-//! Writes varints and protobuf fields, for the hand-written encoders of rows, log entries and
-//! responses.
+//! Varints and protobuf fields, for the hand-written codecs of rows, log entries and responses.
 //!
 //! prost's functions append each byte as a slice, which takes several times more instructions.
 //! Field numbers must be below 16, so that a tag takes one byte.
 
-use prost::encoding::WireType;
+use prost::encoding::{WireType, decode_varint};
 
 /// Appends a varint field.
 pub(crate) fn put_number(buf: &mut Vec<u8>, field: u32, number: u64) {
@@ -32,4 +31,38 @@ pub(crate) fn write_varint(mut value: u64, mut push: impl FnMut(u8)) {
         value >>= 7;
     }
     push(value as u8);
+}
+
+/// Removes a varint from the start of `rest`. Those of up to two bytes cost no function call.
+#[inline(always)]
+pub(crate) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let (value, after) = match **rest {
+        [low @ ..0x80, ref after @ ..] => (u64::from(low), after),
+        [low, high @ ..0x80, ref after @ ..] => {
+            (u64::from(low & 0x7f) | u64::from(high) << 7, after)
+        }
+        _ => {
+            let mut after = *rest;
+            (decode_varint(&mut after).ok()?, after)
+        }
+    };
+    *rest = after;
+    Some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn varint_is_read_back_unless_it_is_cut_short() {
+        for value in (0..64).flat_map(|bits| [1 << bits, (1 << bits) - 1]).chain([u64::MAX]) {
+            let mut bytes = Vec::new();
+            write_varint(value, |byte| bytes.push(byte));
+            assert_eq!(take_varint(&mut &bytes[..bytes.len() - 1]), None, "{value}");
+            bytes.push(7);
+            let mut rest = &bytes[..];
+            assert_eq!((take_varint(&mut rest), rest), (Some(value), &[7][..]));
+        }
+    }
 }
