@@ -20,6 +20,7 @@ use heed::{Database, Env, WithoutTls};
 use self_cell::self_cell;
 
 use super::ledger::PageLedger;
+use super::table::KeyOrder;
 use crate::error::Fault;
 use crate::host::disk_reads::ReadGuard;
 
@@ -33,7 +34,7 @@ const MAP_UNIT: u64 = 64 << 10;
 /// The largest map on a 32-bit system, in bytes.
 pub(crate) const MAX_32_BIT_MAP_BYTES: u64 = 1 << 30;
 
-type Tree<'e> = Database<'e, Raw, Raw>;
+type Tree<'e> = Database<'e, Raw, Raw, KeyOrder>;
 
 self_cell!(
     /// An open LMDB environment and its database handle.

@@ -9,10 +9,8 @@
 
 use super::meta::PAGE_HEADER;
 use super::page::NODE_HEADER;
-use super::table::{CRC_BYTES, Table};
+use super::table::{CRC_BYTES, ROW_KEY, Table};
 
-/// Length of a revision's key in the tree. Only entries with such keys are split.
-const ROW_KEY: usize = 1 + 12;
 const PREFIX_BYTES: usize = 4;
 /// Overhead in a part's value: the checksum and the remaining length.
 const PART_OVERHEAD: usize = CRC_BYTES + PREFIX_BYTES;

@@ -1,5 +1,6 @@
 //! The checkpoint's tables, and the encoding of their keys and values.
 
+use std::cmp::Ordering;
 use std::path::Path;
 
 use data_encoding::HEXLOWER;
@@ -35,6 +36,33 @@ impl Table {
     pub(crate) fn from_prefix(prefix: u8) -> Option<Table> {
         Table::ALL.into_iter().find(|table| *table as u8 == prefix)
     }
+}
+
+/// Length of a revision's key in the tree. Only entries with such keys are split.
+pub(super) const ROW_KEY: usize = 1 + 12;
+
+/// The order of LMDB's own comparison, bytewise. That one calls `memcmp`, whereas this one compares
+/// two rows' keys as integers.
+pub(super) enum KeyOrder {}
+
+impl heed::Comparator for KeyOrder {
+    #[inline]
+    fn compare(left: &[u8], right: &[u8]) -> Ordering {
+        let words = |key: &[u8; ROW_KEY]| {
+            let word =
+                |bytes: Option<&[u8; 8]>| bytes.map_or(0, |bytes| u64::from_be_bytes(*bytes));
+            u128::from(word(key.first_chunk())) << 64 | u128::from(word(key.last_chunk()))
+        };
+        match (left.first_chunk().map(words), right.first_chunk().map(words)) {
+            (Some(left), Some(right)) if left != right => left.cmp(&right),
+            _ => compare_bytes(left, right),
+        }
+    }
+}
+
+#[cold]
+fn compare_bytes(left: &[u8], right: &[u8]) -> Ordering {
+    left.cmp(right)
 }
 
 /// Bytes of the checksum in front of each value.
@@ -83,6 +111,22 @@ fn checksum(tree_key: &[u8], value: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_are_ordered_bytewise() {
+        let changed = |length: usize, at: usize, byte| {
+            Vec::from_iter((0..length).map(|position| if position == at { byte } else { 1 }))
+        };
+        let keys = Vec::from_iter((0..=ROW_KEY + 2).flat_map(|length| {
+            (0..=length).flat_map(move |at| [0, 0xff].map(|byte| changed(length, at, byte)))
+        }));
+        for left in &keys {
+            for right in &keys {
+                let found = <KeyOrder as heed::Comparator>::compare(left, right);
+                assert_eq!(found, left.cmp(right), "{left:?} {right:?}");
+            }
+        }
+    }
 
     #[test]
     fn checksum_covers_key_and_value() {

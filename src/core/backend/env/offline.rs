@@ -33,8 +33,8 @@ impl Backend {
         let env = unsafe { builder.open(path) }.map_err(|error| fault(path, "open", &error))?;
         let lmdb = Lmdb::try_new(env, |env| {
             let tree = env.open_databases_and_commit(env.read_txn()?, |opener, txn| {
-                let tree =
-                    opener.open_database(txn, None)?.expect("the unnamed database always exists");
+                let options = opener.database_options().types().key_comparator();
+                let tree = options.open(txn)?.expect("the unnamed database always exists");
                 Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(tree))
             })?;
             Ok(tree.unwrap_commit())

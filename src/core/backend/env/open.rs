@@ -127,7 +127,8 @@ impl Lmdb {
         Lmdb::try_new(env, |env| {
             let txn = env.write_txn()?;
             let tree = env.create_databases_and_commit(txn, |opener, txn| {
-                opener.create_database(txn, None).map(CommitOrAbort::<_, ()>::Commit)
+                let options = opener.database_options().types().key_comparator();
+                options.create(txn).map(CommitOrAbort::<_, ()>::Commit)
             })?;
             Ok(tree.unwrap_commit())
         })

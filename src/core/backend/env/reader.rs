@@ -1,5 +1,6 @@
 //! Reads from the checkpoint: read transactions, and the verified initial load.
 
+use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -181,8 +182,12 @@ fn find<'t>(
         }
     }
     // A cursor finds the whole row or all of its parts in one descent, but it allocates.
-    for found in tree.prefix_iter(txn, key).map_err(|e| fault(path, "read", &e))? {
+    let from_key = (Bound::Included(key), Bound::Unbounded);
+    for found in tree.range(txn, &from_key).map_err(|e| fault(path, "read", &e))? {
         let (found_key, stored) = found.map_err(|e| fault(path, "read", &e))?;
+        if !found_key.starts_with(key) {
+            break;
+        }
         let value =
             verify_checksum(found_key, stored).ok_or_else(|| checksum_fault(path, found_key))?;
         *was_split = found_key.len() > key.len();
