@@ -43,8 +43,8 @@ pub struct Export<'a> {
 }
 
 impl<'a> Export<'a> {
-    /// Reads the state once to lay the file out. Both passes call `pause` between batches, holding
-    /// no lock; an error cancels them.
+    /// Lays the file out, without reading a row. This and [`Export::write`] call `pause` between
+    /// batches, holding no lock; an error cancels them.
     pub fn new(
         mut view: StateView,
         pause: &'a mut dyn FnMut() -> Result<(), Fault>,
@@ -151,7 +151,45 @@ fn write_rows(
     builder: &mut Builder<'_>,
     pause: &mut dyn FnMut() -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    keyspace.rewind();
+    let last_main = if builder.is_measuring() {
+        count_rows(keyspace, builder, pause)?
+    } else {
+        copy_rows(keyspace, builder, pause)?
+    };
+    if last_main < keyspace.revision() {
+        // etcd derives its revision from the last row. After skipped revisions, an empty row
+        // carries it, like the one that `etcdutl snapshot restore --bump-revision` writes.
+        builder.put(RevisionKey::first_of(keyspace.revision()).encode(&mut [0; 18]), b"")?;
+    }
+    Ok(())
+}
+
+/// Lays the rows out by their lengths in the key index. Returns the main revision of the last one.
+fn count_rows(
+    keyspace: &StoreSnapshot,
+    builder: &mut Builder<'_>,
+    pause: &mut dyn FnMut() -> Result<(), Fault>,
+) -> Result<i64, Fault> {
+    let mut last_main = 1;
+    keyspace.visit_entries(keyspace.revision(), |entries| {
+        for entry in entries {
+            let key =
+                RevisionKey { revision: entry.revision(), is_tombstone: entry.is_tombstone() };
+            builder.count(key.encode(&mut [0; 18]), entry.row_bytes());
+            last_main = key.revision.main;
+        }
+        pause()
+    })?;
+    Ok(last_main)
+}
+
+/// Returns the main revision of the last row.
+fn copy_rows(
+    keyspace: &mut StoreSnapshot,
+    builder: &mut Builder<'_>,
+    pause: &mut dyn FnMut() -> Result<(), Fault>,
+) -> Result<i64, Fault> {
+    keyspace.seek(0);
     let mut last_main = 1;
     let mut has_more = true;
     while has_more {
@@ -166,10 +204,5 @@ fn write_rows(
         written?;
         pause()?;
     }
-    if last_main < keyspace.revision() {
-        // etcd derives its revision from the last row. After skipped revisions, an empty row
-        // carries it, like the one that `etcdutl snapshot restore --bump-revision` writes.
-        builder.put(RevisionKey::first_of(keyspace.revision()).encode(&mut [0; 18]), b"")?;
-    }
-    Ok(())
+    Ok(last_main)
 }

@@ -78,10 +78,11 @@ fn no_branch_has_a_single_child() {
 
 #[test]
 fn contents_that_change_between_the_passes_are_an_error() {
-    let layout = Layout::measure(4096, &mut |builder| fill(builder, &entries(1, 5000))).unwrap();
-    assert!(
-        layout.write(&mut |_| Ok(()), &mut |builder| fill(builder, &entries(2, 5000))).is_err()
-    );
+    let layout = Layout::measure(4096, &mut |builder| fill(builder, &entries(2, 5))).unwrap();
+    // The second fits the same pages.
+    for changed in [entries(2, 5000), entries(1, 5)] {
+        assert!(layout.write(&mut |_| Ok(()), &mut |builder| fill(builder, &changed)).is_err());
+    }
 }
 
 #[test]

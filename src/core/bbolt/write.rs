@@ -24,8 +24,12 @@ type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Fault>;
 type Contents<'a> = &'a mut dyn FnMut(&mut Builder<'_>) -> Result<(), Fault>;
 
 /// The page count and root page of a database that is about to be written.
-#[derive(Clone, Copy, Debug)]
-pub struct Layout(Meta);
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Layout {
+    meta: Meta,
+    /// The number of entries, which can differ although the pages do not.
+    entries: u64,
+}
 
 impl Layout {
     /// Lays `contents` out in pages of `page_bytes`, a power of two from 1 to 64 KiB.
@@ -34,12 +38,12 @@ impl Layout {
     /// Any error of `contents`.
     pub fn measure(page_bytes: usize, contents: Contents<'_>) -> Result<Layout, Fault> {
         assert!(PAGE_SIZES.contains(&page_bytes), "unsupported page size {page_bytes}");
-        Builder::run(page_bytes, None, contents).map(Layout)
+        Builder::run(page_bytes, None, contents)
     }
 
     /// Length of the file in bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
-        self.0.database_bytes()
+        self.meta.database_bytes()
     }
 
     /// Writes the file to `sink`.
@@ -47,8 +51,8 @@ impl Layout {
     /// # Errors
     /// Any error of `contents` or `sink`, or if the contents no longer fit this layout.
     pub fn write(&self, sink: Sink<'_>, contents: Contents<'_>) -> Result<(), Fault> {
-        (0..FIRST_DATA_PAGE).try_for_each(|id| sink(&self.0.encode(id)))?;
-        if Builder::run(self.0.page_bytes, Some(sink), contents)? != self.0 {
+        (0..FIRST_DATA_PAGE).try_for_each(|id| sink(&self.meta.encode(id)))?;
+        if Builder::run(self.meta.page_bytes, Some(sink), contents)? != *self {
             return Err(Fault::new("the contents of the database changed while it was written"));
         }
         Ok(())
@@ -64,6 +68,7 @@ pub struct Builder<'a> {
     /// `None` while measuring.
     sink: Option<Sink<'a>>,
     next_page: u64,
+    entries: u64,
     /// Key and value lengths of the entries in the open leaf.
     lengths: Vec<(usize, usize)>,
     /// Keys and values of the open node. While measuring, a leaf has only its first entry here.
@@ -80,12 +85,13 @@ impl<'a> Builder<'a> {
         page_bytes: usize,
         sink: Option<Sink<'a>>,
         contents: Contents<'_>,
-    ) -> Result<Meta, Fault> {
+    ) -> Result<Layout, Fault> {
         let (lengths, data, leaves, buckets) = Default::default();
         let mut builder = Builder {
             page_bytes,
             sink,
             next_page: FIRST_DATA_PAGE,
+            entries: 0,
             lengths,
             data,
             data_bytes: 0,
@@ -100,10 +106,11 @@ impl<'a> Builder<'a> {
         for (name, root) in std::mem::take(&mut builder.buckets) {
             let mut value = [0; BUCKET_BYTES];
             value[..8].copy_from_slice(&root.to_le_bytes());
-            builder.push(&name, &value);
+            builder.push(&name, value.len(), &value);
         }
         let (_, root) = builder.write_leaf(BUCKET_FLAG)?;
-        Ok(Meta { page_bytes, root, pages: builder.next_page })
+        let meta = Meta { page_bytes, root, pages: builder.next_page };
+        Ok(Layout { meta, entries: builder.entries })
     }
 
     /// Adds an entry to the open bucket. Keys must be non-empty and ascending.
@@ -111,16 +118,31 @@ impl<'a> Builder<'a> {
     /// # Errors
     /// Any error of the sink.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Fault> {
-        let size = HEADER_BYTES
-            + (self.lengths.len() + 1) * ELEMENT_BYTES
-            + self.data_bytes
-            + key.len()
-            + value.len();
+        self.make_room(key.len() + value.len())?;
+        self.push(key, value.len(), value);
+        Ok(())
+    }
+
+    /// Whether the builder only counts pages, so that [`Builder::count`] can replace `put`.
+    pub fn is_measuring(&self) -> bool {
+        self.sink.is_none()
+    }
+
+    /// Like [`Builder::put`] for a value of `value_bytes`, while measuring.
+    pub fn count(&mut self, key: &[u8], value_bytes: usize) {
+        assert!(self.is_measuring(), "a value is missing");
+        self.make_room(key.len() + value_bytes).expect("only a sink fails");
+        self.push(key, value_bytes, b"");
+    }
+
+    /// Ends the open leaf if an entry of `bytes` does not fit it.
+    fn make_room(&mut self, bytes: usize) -> Result<(), Fault> {
+        let size =
+            HEADER_BYTES + (self.lengths.len() + 1) * ELEMENT_BYTES + self.data_bytes + bytes;
         if size > LEAF_BYTES.max(self.page_bytes) && !self.lengths.is_empty() {
             let leaf = self.write_leaf(0)?;
             self.leaves.push(leaf);
         }
-        self.push(key, value);
         Ok(())
     }
 
@@ -151,13 +173,14 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    fn push(&mut self, key: &[u8], value: &[u8]) {
+    fn push(&mut self, key: &[u8], value_bytes: usize, value: &[u8]) {
         if self.sink.is_some() || self.lengths.is_empty() {
             self.data.extend_from_slice(key);
             self.data.extend_from_slice(value);
         }
-        self.lengths.push((key.len(), value.len()));
-        self.data_bytes += key.len() + value.len();
+        self.entries += 1;
+        self.lengths.push((key.len(), value_bytes));
+        self.data_bytes += key.len() + value_bytes;
     }
 
     fn write_leaf(&mut self, flags: u32) -> Result<Child, Fault> {

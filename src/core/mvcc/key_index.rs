@@ -2,6 +2,8 @@
 //!
 //! A generation is the life of a key from the put that creates it to the tombstone that deletes it.
 
+use std::ops::Range;
+
 use super::Revision;
 use super::row::{RowFields, key_in_row};
 
@@ -174,6 +176,12 @@ impl KeyIndex {
     /// The entries that transaction `main` and later ones have written.
     pub fn written_from(&self, main: i64) -> &[IndexEntry] {
         &self.entries()[self.older_than(main)..]
+    }
+
+    /// The entries with these `revisions`.
+    pub fn within(&self, revisions: &Range<Revision>) -> &[IndexEntry] {
+        let below = |bound| self.entries().partition_point(|entry| entry.revision() < bound);
+        &self.entries()[below(revisions.start)..below(revisions.end)]
     }
 
     fn older_than(&self, main: i64) -> usize {

@@ -1,10 +1,12 @@
 //! Snapshots of the whole store, for Raft followers and for backups. A snapshot is read in pages
 //! while reads and writes continue, and is installed in one step.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockReadGuard};
 
 use super::Revision;
+use super::key_index::IndexEntry;
 use super::key_range::KeyRange;
 use super::row::key_of;
 use super::row_batch::RowBatch;
@@ -12,6 +14,10 @@ use super::state::{Pruning, State};
 use super::store::{COMPACTED, REVISION, Store};
 use super::stored::STEP_ROWS;
 use crate::error::Fault;
+
+/// The fewest entries that one pass over the key index yields, unless it is the last. A large index
+/// yields a quarter of its keys, so the entries take a small share of its memory.
+const MIN_SORTED_ENTRIES: usize = if cfg!(test) { 8 } else { 64 << 10 };
 
 /// A view of the store at one revision, read page by page. It holds no lock and no read transaction
 /// between pages.
@@ -97,11 +103,6 @@ impl StoreSnapshot {
         self.compacted
     }
 
-    /// Starts again from the first row. Every pass yields the same rows.
-    pub(crate) fn rewind(&mut self) {
-        self.next = Some(Revision::default());
-    }
-
     /// Continues from the first row at or after main revision `main`.
     pub(crate) fn seek(&mut self, main: i64) {
         self.next = Some(Revision::first_of(main));
@@ -141,26 +142,54 @@ impl StoreSnapshot {
         Ok(self.next.is_some())
     }
 
-    /// The revisions of the rows up to main revision `main`, in order. They come from the key index,
-    /// so no row is read.
+    /// Passes the index entries of the rows up to main revision `main` to `each`, in revision order
+    /// and in batches. No row is read, and no lock is held during `each`.
     ///
     /// # Errors
-    /// A fault if another snapshot has been installed in the store.
-    pub(crate) fn revisions_through(&self, main: i64) -> Result<Vec<Revision>, Fault> {
-        let last = main.min(self.at);
-        let mut revisions = Vec::new();
+    /// Any error of `each`, or a fault if another snapshot has been installed in the store.
+    pub(crate) fn visit_entries(
+        &self,
+        main: i64,
+        mut each: impl FnMut(&[IndexEntry]) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let mut left = Revision::default()..Revision::first_of(main.min(self.at) + 1);
+        while !left.is_empty() {
+            let (entries, end) = self.oldest_entries(left.clone())?;
+            entries.chunks(STEP_ROWS).try_for_each(&mut each)?;
+            left.start = end;
+        }
+        Ok(())
+    }
+
+    /// Makes one pass over the key index. Returns the entries at the start of `wanted`, in order,
+    /// and the revision at which they end.
+    fn oldest_entries(
+        &self,
+        mut wanted: Range<Revision>,
+    ) -> Result<(Vec<IndexEntry>, Revision), Fault> {
+        let kept = MIN_SORTED_ENTRIES.max(self.store.state().index.len() / 4);
+        let mut entries = Vec::new();
         let mut next = Some(Vec::new());
         while let Some(from) = next {
             let state = lock_state(&self.store, self.snapshots_installed)?;
             let mut keys = state.keys(&KeyRange::From(&from));
             for (_, index) in keys.by_ref().take(STEP_ROWS) {
-                let written = index.entries().iter().map(|entry| entry.revision());
-                revisions.extend(written.take_while(|revision| revision.main <= last));
+                entries.extend(index.within(&wanted).iter().take(2 * kept));
+                if entries.len() >= 2 * kept {
+                    break;
+                }
             }
             next = keys.next().map(|(key, _)| key.to_vec());
+            drop(keys);
+            drop(state);
+            if entries.len() >= 2 * kept {
+                let by_revision = |entry: &IndexEntry| entry.revision();
+                wanted.end = entries.select_nth_unstable_by_key(kept, by_revision).1.revision();
+                entries.truncate(kept);
+            }
         }
-        revisions.sort_unstable();
-        Ok(revisions)
+        entries.sort_unstable_by_key(|entry| entry.revision());
+        Ok((entries, wanted.end))
     }
 
     /// The names and values of the `Meta` table entries that a checkpoint built from this snapshot

@@ -125,12 +125,14 @@ pub fn write_piece(
     let mut chunk = Vec::new();
     header.write(&mut chunk).map_err(failed)?;
     if header.is_overtaken() {
-        for revision in keyspace.revisions_through(header.from)? {
-            Record { revision, row: None }.write(&mut chunk).map_err(failed)?;
-            if chunk.len() >= BATCH_BYTES {
-                send(&mut chunk)?;
+        keyspace.visit_entries(header.from, |entries| {
+            for entry in entries {
+                Record { revision: entry.revision(), row: None }
+                    .write(&mut chunk)
+                    .map_err(failed)?;
             }
-        }
+            if chunk.len() >= BATCH_BYTES { send(&mut chunk) } else { Ok(()) }
+        })?;
     }
     keyspace.seek(header.from + 1);
     loop {

@@ -52,6 +52,14 @@ fn snapshot_is_isolated_from_later_changes() {
                 .for_each(|_| random_step(&store, &backend, &mut rng, &mut checkpoint));
         }
 
+        let mut indexed = Vec::new();
+        let visited = snapshot.visit_entries(snapshot.revision(), |entries| {
+            indexed.extend(entries.iter().map(|entry| (entry.revision(), entry.row_bytes())));
+            Ok(())
+        });
+        visited.unwrap();
+        assert_eq!(indexed, Vec::from_iter(rows.iter().map(|(at, row)| (*at, row.len()))));
+
         let restored = Arc::new(Backend::open(&dir.path().join("restored"), OPTIONS).unwrap());
         let fill = |writer: &mut crate::backend::Writer<'_>| {
             rows.iter().try_for_each(|(revision, row)| {
