@@ -225,7 +225,7 @@ impl<'r> Writes<'r> {
     /// its puts. A put of a key that was already put or deleted is rejected. As in etcd, a delete
     /// in a later nested transaction may therefore cover an earlier one's put.
     fn of(list: &'r [RequestOp]) -> Result<Writes<'r>, Error> {
-        let mut all = Writes::default();
+        let mut all = Writes { puts: HashSet::with_capacity(list.len()), ..Writes::default() };
         for op in list {
             if let Some(Request::RequestDeleteRange(delete)) = &op.request {
                 all.deletes.add(delete);

@@ -119,12 +119,16 @@ impl Hours {
 
     fn count<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
         // Consecutive keys often share a prefix, so do one map lookup per group.
-        let (mut run, mut length): (&[u8], u32) = (OTHERS, 0);
+        let mut run = OTHERS;
+        let mut length = 0;
+        // Whether `run` has two components, and thus is the prefix of every key that starts with it.
+        let mut is_complete = false;
         for key in keys {
-            let prefix = prefix(key);
-            if prefix != run {
+            if !(is_complete && key.starts_with(run)) && prefix(key) != run {
                 self.add(run, length);
-                (run, length) = (prefix, 0);
+                run = prefix(key);
+                length = 0;
+                is_complete = run.iter().skip(1).filter(|byte| **byte == b'/').count() == 2;
             }
             length += 1;
         }
@@ -197,6 +201,15 @@ mod tests {
         ] {
             assert_eq!(prefix(key.as_bytes()), expected.as_bytes(), "{key}");
         }
+    }
+
+    #[test]
+    fn key_is_not_counted_under_its_predecessors_shorter_prefix() {
+        let started = Instant::now();
+        let mut hours = Hours::new(started);
+        hours
+            .count(["/a/1", "/a/b/1", "/a/b/c/2", "/a/b/3", "/a/2"].map(str::as_bytes).into_iter());
+        assert_eq!(hours.written(started).writes, [("/a/b/".to_owned(), 3), ("/a/".to_owned(), 2)]);
     }
 
     #[test]

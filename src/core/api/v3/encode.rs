@@ -104,8 +104,10 @@ pub fn put(response: &PutResponse) -> UnaryResponse {
 }
 
 /// Encodes a `TxnResponse`. Each create and update of Kubernetes is a transaction with one put.
+/// Without `prev_kv`, all puts of a transaction have the same response.
 pub fn txn(response: &TxnResponse) -> UnaryResponse {
-    let [ResponseOp { response: Some(Response::ResponsePut(put)) }] = &response.responses[..]
+    let [first @ ResponseOp { response: Some(Response::ResponsePut(put)) }, others @ ..] =
+        &response.responses[..]
     else {
         return message(response);
     };
@@ -113,16 +115,24 @@ pub fn txn(response: &TxnResponse) -> UnaryResponse {
     else {
         return message(response);
     };
+    if others.iter().any(|other| other != first) {
+        return message(response);
+    }
     let mut outer = StackMessage::new();
     let mut inner = StackMessage::new();
     inner.header(put_header);
     outer.header(header);
     outer.number(SUCCEEDED, u64::from(response.succeeded));
     // A header is so short that both lengths take one byte.
-    for byte in [RESPONSES, inner.length as u8 + 2, RESPONSE_PUT, inner.length as u8] {
-        outer.push(byte);
+    let tags = [RESPONSES, inner.length as u8 + 2, RESPONSE_PUT, inner.length as u8];
+    let puts = response.responses.len();
+    let mut encoded = Vec::with_capacity(outer.length + puts * (tags.len() + inner.length));
+    encoded.extend_from_slice(outer.bytes());
+    for _ in 0..puts {
+        encoded.extend_from_slice(&tags);
+        encoded.extend_from_slice(inner.bytes());
     }
-    UnaryResponse::Whole([outer.bytes(), inner.bytes()].concat().into())
+    UnaryResponse::Whole(encoded.into())
 }
 
 /// Encodes a `LeaseKeepAliveResponse`.
