@@ -21,7 +21,8 @@ pub const ROWS: &[Row] = &[
     })
     .at_most(CPU, REGISTRY_FACTOR),
     Row::new("`registry deleted`", BASELINE, |fixture, side| or_baseline(fixture, side, deleted)),
-    Row::new("`undo --dry-run`", BASELINE, |fixture, side| or_baseline(fixture, side, plan)),
+    Row::new("`undo --dry-run`", BASELINE, |fixture, side| or_baseline(fixture, side, plan))
+        .at_most(CPU, REGISTRY_FACTOR),
 ];
 
 fn or_baseline(fixture: &Fixture, side: Side, ours: fn(&Fixture) -> Figures) -> Figures {

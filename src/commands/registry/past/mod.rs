@@ -4,7 +4,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`backups`] | Find the chains of the running cluster |
-//! | [`versions`] | Merge the writes of each object |
+//! | [`versions`], [`name_map`] | Merge the writes of each object |
 //! | [`values`] | Keep copies of their values |
 //! | [`needs`], [`fetch`] | Decide which values an undo copies; read them from the server |
 //! | [`clock`] | Date revisions |
@@ -25,6 +25,7 @@ mod backups;
 mod clock;
 mod fetch;
 mod moment;
+mod name_map;
 mod needs;
 mod values;
 mod versions;

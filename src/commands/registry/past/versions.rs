@@ -3,10 +3,10 @@
 //! Each source is one *pass*: a chain of backups, or the server's key history. Passes may overlap,
 //! and come in any order.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::super::names::Name;
+use super::name_map::NameMap;
 use super::values::Slot;
 
 /// One write to an object.
@@ -66,7 +66,7 @@ impl Added<'_> {
 /// The known writes of all objects.
 #[derive(Clone, Default)]
 pub struct Versions {
-    objects: BTreeMap<Name, Vec<Version>>,
+    objects: NameMap<Vec<Version>>,
     /// The revisions whose states are known: disjoint, and in order.
     spans: Vec<RangeInclusive<i64>>,
 }
@@ -82,7 +82,7 @@ impl Versions {
         successor: Successor,
     ) -> Added<'_> {
         let end = self.end();
-        let versions = self.objects.entry(name).or_insert_with(|| Vec::with_capacity(1));
+        let versions = self.objects.get_or_insert_with(name, || Vec::with_capacity(1));
         let found = versions.binary_search_by_key(&revision, |version| version.revision);
         let at = found.unwrap_or_else(|at| at);
         if found.is_err() {
@@ -164,16 +164,12 @@ impl Versions {
 
     /// The names of all objects, existing or not.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
-        self.objects.keys()
+        self.objects.iter().map(|(name, _)| name)
     }
 
     /// The resources of those objects.
     pub fn resources(&self) -> impl Iterator<Item = &str> {
-        let next = |name: &&Name| {
-            let after = Name::cluster_wide(&format!("{}\0", name.resource), "");
-            self.objects.range(after..).next().map(|(name, _)| name)
-        };
-        std::iter::successors(self.names().next(), next).map(|name| name.resource.as_str())
+        self.objects.resources()
     }
 
     /// All objects, each with its writes in order.
@@ -188,18 +184,13 @@ impl Versions {
 
     /// The names from `first` on that have its resource.
     pub fn names_from(&self, first: Name) -> impl Iterator<Item = &Name> {
-        self.objects
-            .range(&first..)
-            .map(|(name, _)| name)
-            .take_while(move |name| name.resource == first.resource)
+        self.objects.resource_from(first).map(|(name, _)| name)
     }
 
     /// The existing objects of `resource`.
     pub fn existing(&self, resource: &str) -> impl Iterator<Item = (&Name, &Version)> {
-        let first = Name::cluster_wide(resource, "");
         self.objects
-            .range(&first..)
-            .take_while(move |(name, _)| name.resource == first.resource)
+            .resource_from(Name::cluster_wide(resource, ""))
             .filter_map(|(name, writes)| Some((name, self.current_among(writes)?)))
     }
 
@@ -231,7 +222,7 @@ impl Versions {
         &'v self,
         name: &Name,
     ) -> impl Iterator<Item = Generation<'v>> + use<'v> {
-        self.objects.get_key_value(name).into_iter().flat_map(move |(name, versions)| {
+        self.objects.get(name).into_iter().flat_map(move |(name, versions)| {
             versions.chunk_by(|a, b| a.created == b.created).filter(|puts| puts[0].created > 0).map(
                 move |puts| {
                     let until = puts[puts.len() - 1].until;
@@ -247,7 +238,7 @@ impl Versions {
     }
 
     fn of(&self, name: &Name) -> &[Version] {
-        self.objects.get(name).map_or(&[], Vec::as_slice)
+        self.objects.get(name).map_or(&[], |(_, versions)| versions)
     }
 }
 
