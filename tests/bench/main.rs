@@ -25,6 +25,7 @@ mod card;
 mod cluster;
 mod cold_start;
 mod costs;
+mod emulated;
 mod failover;
 mod features;
 mod flash;
@@ -152,6 +153,11 @@ const BENCHMARKS: &[Benchmark] = &[
         "costs",
         costs::run,
         "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)",
+    ),
+    (
+        emulated::NAME,
+        emulated::run,
+        "Instructions of the ARM binaries; needs qemu-user 7.2 (LOADS, ROUNDS, TOTAL, VALUE_BYTES)",
     ),
     (
         "profile",

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use crate::support::measure::env_var;
 
 /// Variables that select a subset of a benchmark or change its workload.
-const PARTIAL: [&str; 7] = ["LOADS", "TOTAL", "NODES", "MEGABYTES", "SHAPES", "ROWS", "SEED"];
+const PARTIAL: [&str; 8] =
+    ["LOADS", "TOTAL", "VALUE_BYTES", "NODES", "MEGABYTES", "SHAPES", "ROWS", "SEED"];
 
 fn is_partial() -> bool {
     PARTIAL.iter().any(|name| env_var(name).is_some())

@@ -17,7 +17,7 @@ pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
 /// leave it, and with `commit=30`.
 pub const MEMBER_GB_PER_DAY: f64 = 0.45;
 pub const MEMBER_LONG_COMMIT_GB_PER_DAY: f64 = 0.3;
-/// The bytes of an idle k3s with the default settings, as a share of those with SQLite.
+/// The bytes of k3s with the default settings, idle or lived in, as a share of those with SQLite.
 pub const SHARE_OF_BYTES: f64 = 0.2;
 /// The bytes and the flushes of an idle k3s with low wear on Linux 6.12, as shares of those with
 /// SQLite.
@@ -49,8 +49,8 @@ pub const RESTORE_FACTOR: f64 = 1.0;
 pub const ENCODED_OUTPUT_FACTOR: f64 = 0.5;
 /// The peak RSS of `get -w json`, as a multiple of a plain `get`'s. The margin is for noise.
 pub const JSON_MEMORY_FACTOR: f64 = 1.1;
-/// The CPU time of `registry ls`, `export` and `diff --values`, as a multiple of that of reading
-/// every key from etcd with etcdctl.
+/// The CPU time of `registry ls`, `export`, `diff --values` and undo's plan, as a multiple of that
+/// of reading every key from etcd with etcdctl.
 pub const REGISTRY_FACTOR: f64 = 1.0;
 
 /// Describes the miss if `figure` was measured and exceeds `max`.

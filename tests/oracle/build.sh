@@ -1,6 +1,7 @@
 #!/bin/sh
 # Builds what Bramble is held against into tests/oracle/bin. Usage: build.sh [PART]... (none: the first three).
 #   etcd       etcd, etcdctl, etcdutl 3.7.5     (about a minute)
+#   etcd-arm64  etcd and etcdutl for ARM64, whose instructions a benchmark counts (about two minutes)
 #   etcdctl34  etcdctl 3.4, as Debian has it    (seconds)
 #   benchmark  etcd's load generator 3.6.8      (about 20 seconds)
 #   kube-client  Kubernetes' request pattern on etcd's Go client, from etcd/kube-client (seconds)
@@ -62,6 +63,12 @@ etcd() {
         etcd=go.etcd.io/etcd/server/v3 etcdctl=go.etcd.io/etcd/etcdctl/v3 etcdutl=go.etcd.io/etcd/etcdutl/v3
 }
 
+etcd_arm64() (
+    stamp_name=etcd-arm64
+    export GOARCH=arm64
+    compile etcd "" etcd-arm64=go.etcd.io/etcd/server/v3 etcdutl-arm64=go.etcd.io/etcd/etcdutl/v3
+)
+
 etcdctl34() {
     compile etcdctl34 "" etcdctl34=go.etcd.io/etcd/etcdctl
 }
@@ -116,7 +123,8 @@ mkdir -p "$bin"
 for part in "$@"; do
     case $part in
     etcd | etcdctl34 | benchmark | kube | etcd34 | etcd35 | etcd36 | kine | provisioner) "$part" ;;
+    etcd-arm64) etcd_arm64 ;;
     kube-client) kube_client ;;
-    *) fail "unknown part $part; known are etcd, etcdctl34, benchmark, kube-client, kube, etcd34, etcd35, etcd36, kine, provisioner" ;;
+    *) fail "unknown part $part; known are etcd, etcd-arm64, etcdctl34, benchmark, kube-client, kube, etcd34, etcd35, etcd36, kine, provisioner" ;;
     esac
 done

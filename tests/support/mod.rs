@@ -55,6 +55,7 @@ pub fn oracle(name: &str) -> PathBuf {
     let part = match name {
         "etcd" | "etcdctl" | "etcdutl" => "etcd",
         "etcdctl34" | "benchmark" | "etcd34" | "etcd35" | "etcd36" | "kine" | "kube-client" => name,
+        "etcd-arm64" | "etcdutl-arm64" => "etcd-arm64",
         _ => "kube",
     };
     let path = match measure::env_var("KUBE_BIN") {

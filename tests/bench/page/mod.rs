@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::samples::{Generator, Samples};
 use super::store::Store;
 use super::wear::Setup;
-use super::{Missed, apiserver, features, kubernetes, one_member, results, wear};
+use super::{Missed, apiserver, emulated, features, kubernetes, one_member, results, wear};
 
 const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
 const START: &str = "<!-- generated: ";
@@ -95,6 +95,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "wear" => tables::wear(measured),
         "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),
         "features" => tables::features(&measured.features),
+        emulated::NAME => tables::emulated(&Samples::stored(emulated::NAME)),
         "bad-board" => reports::bad_board(),
         "bad-board-sweep" => sweep::block(),
         _ => reports::table(name),

@@ -9,7 +9,7 @@ use crate::results;
 use crate::samples::Samples;
 use crate::store::Store;
 use crate::table::show;
-use crate::wear::switch::{self, Setup};
+use crate::wear::switch::{self, Load, Setup};
 
 /// The rates and latencies at kube-apiserver.
 pub fn requests(measured: &Measured) -> Option<String> {
@@ -63,9 +63,12 @@ pub fn start(measured: &Measured) -> Option<String> {
 
 pub fn idle_wear(samples: &Samples) -> Option<String> {
     let setups = switch::measured(samples);
+    let lived_in = |figure| move |setup| switch::figure(samples, setup, Load::LivedIn, figure);
     let panels = [
         idle(samples, &setups, "GB a day when idle (less is better)", "gb_per_day")?,
         idle(samples, &setups, "Flushes a minute", "flushes_per_minute")?,
+        by_setup("GB a day when lived in", &setups, lived_in("gb_per_day"))?,
+        by_setup("Its flushes a minute", &setups, lived_in("flushes_per_minute"))?,
     ];
     let text = with_provenance(&image("switch", &panels, Scale::PerPanel), switch::NAME, samples)?;
     Some(format!("{text}The machine ran {}.\n", kernel(samples)?))
@@ -115,7 +118,7 @@ pub fn outages() -> Option<String> {
 }
 
 fn idle(samples: &Samples, setups: &[Setup], title: &'static str, figure: &str) -> Option<Panel> {
-    by_setup(title, setups, |setup| switch::figure(samples, setup, figure))
+    by_setup(title, setups, |setup| switch::figure(samples, setup, Load::Idle, figure))
 }
 
 fn by_setup(

@@ -5,8 +5,8 @@ use crate::apiserver::{CREATE, LONG, PULL, SETUPS, START};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
 use crate::table::{PROCESS, show};
-use crate::wear::switch::{self, Setup};
-use crate::{features, kubernetes, one_member, wear};
+use crate::wear::switch::{self, Load, Setup};
+use crate::{emulated, features, kubernetes, one_member, wear};
 
 const BOTH: [Store; 2] = [Store::Bramble, Store::Etcd];
 
@@ -52,13 +52,14 @@ pub fn headline(measured: &Measured) -> Option<String> {
     ];
     let stores = &SETUPS.map(Setup::store);
     let idle = [
-        ("Idle: GB written a day", "gb_per_day"),
-        ("Idle: flushes a minute", "flushes_per_minute"),
+        ("Idle: GB written a day", Load::Idle, "gb_per_day"),
+        ("Idle: flushes a minute", Load::Idle, "flushes_per_minute"),
+        ("With a CronJob and operators: GB written a day", Load::LivedIn, "gb_per_day"),
     ];
-    let idle = idle.map(|(title, figure)| {
+    let idle = idle.map(|(title, load, figure)| {
         row(title, stores, |store| {
             let setup = SETUPS.into_iter().find(|setup| setup.store() == store)?;
-            switch::figure(&measured.k3s_switch, setup, figure)
+            switch::figure(&measured.k3s_switch, setup, load, figure)
         })
     });
     let busy = rows.map(|(title, load, figure)| {
@@ -89,6 +90,17 @@ pub fn kubernetes(measured: &Measured) -> Option<String> {
 
 pub fn features(samples: &Samples) -> Option<String> {
     with_provenance(&features::table::format(samples), features::NAME, samples)
+}
+
+/// The instructions of the ARM binaries.
+pub fn emulated(samples: &Samples) -> Option<String> {
+    let row = |(task, title, _): (&str, &str, f64)| -> Option<Vec<String>> {
+        let cells = emulated::COLUMNS.map(|column| column.figure(samples, task).map(show));
+        std::iter::once(Some(title.to_owned())).chain(cells).collect()
+    };
+    let rows: Vec<_> = emulated::TASKS.into_iter().map(row).collect::<Option<_>>()?;
+    let header = [&[""][..], &emulated::COLUMNS.map(|column| column.title)].concat();
+    with_provenance(&markdown(&header, 1, &rows), emulated::NAME, samples)
 }
 
 pub fn one_member(measured: &Measured) -> Option<String> {
@@ -169,22 +181,25 @@ pub fn wear(measured: &Measured) -> Option<String> {
 /// A k3s server before and after a switch, with one column per setup.
 pub fn k3s_switch(samples: &Samples) -> Option<String> {
     let setups = switch::measured(samples);
-    let row = |title: &str, name, format: fn(f64) -> String| -> Option<Vec<String>> {
-        let cells = setups.iter().map(|setup| switch::figure(samples, *setup, name).map(format));
+    let row = |title: &str, load, name, format: fn(f64) -> String| -> Option<Vec<String>> {
+        let cells =
+            setups.iter().map(|setup| switch::figure(samples, *setup, load, name).map(format));
         std::iter::once(Some(title.to_owned())).chain(cells).collect()
     };
     let yes_or_no = |figure| if figure == 0.0 { "no" } else { "yes" }.to_owned();
     let rows = [
-        row("Leader elections", "elections", |count| count.to_string())?,
-        row("Survives a 60 s pause of the store", "survives_pause", yes_or_no)?,
-        row("Largest object, KiB", "largest_object_kib", show)?,
-        row("Idle: Kubernetes' writes a minute", "revisions_per_minute", show)?,
-        row("Idle: GB a day in whole 16 KiB pages", "page_gb_per_day", show)?,
+        row("Leader elections", Load::Idle, "elections", |count| count.to_string())?,
+        row("Survives a 60 s pause of the store", Load::Idle, "survives_pause", yes_or_no)?,
+        row("Largest object, KiB", Load::Idle, "largest_object_kib", show)?,
+        row("Idle: Kubernetes' writes a minute", Load::Idle, "revisions_per_minute", show)?,
+        row("Idle: GB a day in whole 16 KiB pages", Load::Idle, "page_gb_per_day", show)?,
+        row("Lived in: Kubernetes' writes a minute", Load::LivedIn, "revisions_per_minute", show)?,
+        row("Lived in: GB a day in whole pages", Load::LivedIn, "page_gb_per_day", show)?,
     ];
     let header: Vec<&str> =
         std::iter::once("").chain(setups.iter().map(|setup| setup.title())).collect();
     let text = with_provenance(&markdown(&header, 1, &rows), switch::NAME, samples)?;
-    let minutes = switch::figure(samples, Setup::Before, "minutes")?;
+    let minutes = switch::figure(samples, Setup::Before, Load::Idle, "minutes")?;
     let version = samples.machine.get("kubernetes")?;
     Some(format!(
         "{text}All columns ran at once with {version}, and their wear was measured for {minutes} minutes.\n"

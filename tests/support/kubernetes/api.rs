@@ -52,6 +52,12 @@ impl Api {
         self.request("PATCH", path, "application/merge-patch+json", &patch.to_string())
     }
 
+    /// Deletes an object.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
+    pub fn delete(&self, path: &str) -> Result<Value, String> {
+        self.request("DELETE", path, "application/json", "")
+    }
+
     fn request(
         &self,
         method: &str,

@@ -1,8 +1,8 @@
 //! Compares a single k3s server before and after `bramble k3s switch`.
 //!
 //! Neither k3s nor the command runs. Each [`Setup`] gives their settings to a real store and a real
-//! control plane with one Node. It is started twice, because the [`probes`] leave large objects
-//! behind and may end the control plane.
+//! control plane with one Node. It is started once for each [`Load`], and once for the [`probes`],
+//! which leave large objects behind and may end the control plane.
 //!
 //! The benchmark needs root. With `MINUTES=10` it takes about 35 minutes, because all rounds run at
 //! once.
@@ -26,7 +26,15 @@
 //! An additional kube-scheduler stands in for k3s's own election: it holds a client-go election
 //! with the same timings. For etcd and t4, another stands in for that of the cloud controller
 //! manager. No kubelet runs. The benchmark updates the Node's Lease every 10 s and its status every
-//! five minutes. There are no Pods, and none of k3s's add-ons.
+//! five minutes. None of k3s's add-ons runs.
+//!
+//! # Loads
+//!
+//! An idle board has no Pods. One that is lived in has these [`workloads`]:
+//!
+//! - a CronJob that runs a Pod every minute;
+//! - an autoscaler that reports every 15 s, and rescales a Deployment every five minutes;
+//! - three operators, each of which renews a Lease every 2 s and updates a status every 30 s.
 //!
 //! # Wear
 //!
@@ -42,6 +50,7 @@
 mod node;
 mod probes;
 mod setup;
+mod workloads;
 
 use std::time::Duration;
 
@@ -50,6 +59,7 @@ use serde_json::json;
 
 use self::node::Node;
 pub use self::setup::Setup;
+use self::workloads::Workloads;
 use super::idle::HISTORY;
 use super::locked::LockedFile;
 use super::{Instance, writeback};
@@ -74,30 +84,52 @@ const LEAD_IN: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
+/// What runs on a board.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Load {
+    Idle,
+    LivedIn,
+}
+
+impl Load {
+    /// The name of the load in the samples.
+    fn name(self, setup: Setup) -> String {
+        match self {
+            Load::Idle => setup.load().to_owned(),
+            Load::LivedIn => format!("lived-in {}", setup.load()),
+        }
+    }
+}
+
 /// Runs the `k3s-switch` benchmark.
 pub fn run() -> Missed {
     let length = minutes();
-    let setups: Vec<Setup> = Setup::ALL.into_iter().filter(|setup| wanted(setup.load())).collect();
+    let cases = [Load::Idle, Load::LivedIn].map(|load| Setup::ALL.map(|setup| (setup, load)));
+    let mut cases = cases.as_flattened().to_vec();
+    cases.retain(|(setup, load)| wanted(&load.name(*setup)));
     let mut samples = Samples::create(NAME);
 
-    println!("probing {} control planes", setups.len());
-    let probed =
-        in_parallel(setups.iter().map(|setup| Board::start(*setup)).collect(), probes::run);
+    let idle = cases.iter().filter(|(_, load)| *load == Load::Idle);
+    let boards = Vec::from_iter(idle.map(|(setup, _)| Board::start(*setup)));
+    println!("probing {} control planes", boards.len());
+    let probed = in_parallel(boards, probes::run);
 
-    // The control planes are idle, so all rounds run at once.
-    let turns = Vec::from_iter(interleaved(&setups, rounds()));
+    // The loads are light, so all rounds run at once.
+    let turns = Vec::from_iter(interleaved(&cases, rounds()));
     let _binaries =
-        Vec::from_iter(setups.iter().map(|setup| LockedFile::new(&setup.store().binary())));
-    let boards = turns.iter().map(|(_, setup)| Board::start_with_history(*setup)).collect();
+        Vec::from_iter(cases.iter().map(|(setup, _)| LockedFile::new(&setup.store().binary())));
+    let start =
+        |(_, (setup, load)): &(usize, (Setup, Load))| (Board::start_with_history(*setup), *load);
+    let boards = turns.iter().map(start).collect();
     println!("measuring their wear for {:.0?}", LEAD_IN.min(length) + length);
-    let worn = in_parallel(boards, |board| board.measure_wear(length));
+    let worn = in_parallel(boards, |(board, load)| board.measure_wear(load, length));
 
-    // The probes count as part of the first round.
+    // The probes count as part of the first round, which begins with the idle boards.
     let mut probed = probed.into_iter();
-    for ((round, setup), mut figures) in turns.into_iter().zip(worn) {
+    for ((round, (setup, load)), mut figures) in turns.into_iter().zip(worn) {
         figures.extend(probed.next().unwrap_or_default());
         samples.add(Sample {
-            load: setup.load().to_owned(),
+            load: load.name(setup),
             by: Generator::Light,
             server: setup.store(),
             round,
@@ -110,30 +142,35 @@ pub fn run() -> Missed {
 
 fn missed_targets(samples: &Samples) -> Missed {
     let limits = [
-        (Setup::Durable, "gb_per_day", targets::SHARE_OF_BYTES),
-        (Setup::LowWear, "gb_per_day", targets::LOW_WEAR_SHARE_OF_BYTES),
-        (Setup::LowWear, "flushes_per_minute", targets::LOW_WEAR_SHARE_OF_FLUSHES),
+        (Setup::Durable, Load::Idle, "gb_per_day", targets::SHARE_OF_BYTES),
+        (Setup::Durable, Load::LivedIn, "gb_per_day", targets::SHARE_OF_BYTES),
+        (Setup::LowWear, Load::Idle, "gb_per_day", targets::LOW_WEAR_SHARE_OF_BYTES),
+        (Setup::LowWear, Load::Idle, "flushes_per_minute", targets::LOW_WEAR_SHARE_OF_FLUSHES),
     ];
-    let check = |(setup, name, max): (Setup, &str, f64)| {
-        let share = ratio(figure(samples, setup, name), figure(samples, Setup::Before, name));
-        at_most(&format!("{}: {name}, as a share of SQLite's", setup.title()), share, max)
+    let check = |(setup, load, name, max): (Setup, Load, &str, f64)| {
+        let of = |setup| figure(samples, setup, load, name);
+        let title = format!("{}: {name}, as a share of SQLite's", load.name(setup));
+        at_most(&title, ratio(of(setup), of(Setup::Before)), max)
     };
-    let exposure = figure(samples, Setup::Durable, "exposes_secrets");
+    let exposure = figure(samples, Setup::Durable, Load::Idle, "exposes_secrets");
     let exposed = at_most("Secrets that another user can read", exposure, 0.0);
     limits.into_iter().filter_map(check).chain(exposed).collect()
 }
 
 /// A figure of a setup, or `None` if it was not measured.
-pub fn figure(samples: &Samples, setup: Setup, name: &str) -> Option<f64> {
-    samples.median(setup.load(), Generator::Light, setup.store(), name)
+pub fn figure(samples: &Samples, setup: Setup, load: Load, name: &str) -> Option<f64> {
+    samples.median(&load.name(setup), Generator::Light, setup.store(), name)
 }
 
 /// The setups that `samples` has.
 pub fn measured(samples: &Samples) -> Vec<Setup> {
-    Setup::ALL.into_iter().filter(|setup| figure(samples, *setup, "minutes").is_some()).collect()
+    Setup::ALL
+        .into_iter()
+        .filter(|setup| figure(samples, *setup, Load::Idle, "minutes").is_some())
+        .collect()
 }
 
-fn in_parallel(boards: Vec<Board>, measure: impl Fn(Board) -> Figures + Sync) -> Vec<Figures> {
+fn in_parallel<B: Send>(boards: Vec<B>, measure: impl Fn(B) -> Figures + Sync) -> Vec<Figures> {
     std::thread::scope(|scope| {
         let threads: Vec<_> =
             boards.into_iter().map(|board| scope.spawn(|| measure(board))).collect();
@@ -181,9 +218,10 @@ impl Board {
         board
     }
 
-    fn measure_wear(mut self, length: Duration) -> Figures {
+    fn measure_wear(mut self, load: Load, length: Duration) -> Figures {
         let api = self.plane.api();
         let current_revision = || revision(&api.get(CONFIG_MAPS).unwrap());
+        let workloads = (load == Load::LivedIn).then(|| Workloads::start(&api));
         let writeback = writeback::start(&self.instance.device.volume);
         std::thread::sleep(LEAD_IN.min(length));
         let first_revision = current_revision();
@@ -191,7 +229,8 @@ impl Board {
         let revisions = current_revision() - first_revision;
         self.plane.assert_running();
         self.node.assert_ready();
-        drop((writeback, self.node, self.plane));
+        workloads.as_ref().inspect(|workloads| workloads.assert_working());
+        drop((workloads, writeback, self.node, self.plane));
 
         let mut figures = self.instance.finish(&window);
         figures.insert(

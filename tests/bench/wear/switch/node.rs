@@ -10,7 +10,7 @@ use crate::support::kubernetes::api::Api;
 use crate::support::wait::until;
 use crate::wear::periodic::Periodic;
 
-const NAME: &str = "pi";
+pub const NAME: &str = "pi";
 const NODES: &str = "/api/v1/nodes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
