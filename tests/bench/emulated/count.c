@@ -1,6 +1,8 @@
 // A plugin for qemu-user 7.2. It counts the guest's instructions in the file that COUNT_FILE names, as one native 64-bit number.
 // Debian has no package with qemu's plugin header, so the functions are declared here.
 
+#define _POSIX_C_SOURCE 200809L
+
 #include <fcntl.h>
 #include <stdatomic.h>
 #include <stdint.h>
