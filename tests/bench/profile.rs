@@ -24,17 +24,15 @@
 //!   per-thread cache, but a larger cache does not raise the rate.
 //! - A value is copied from the socket buffer into the log entry, the WAL frame, the row and the
 //!   checkpoint, because their layouts differ. Many of the other `memcpy` calls move futures.
-//! - Only the response of a transaction with one put is encoded by hand. The others have too many
+//! - Only the response of a transaction of plain puts is encoded by hand. The others have too many
 //!   forms.
 //! - Each further row of a large range costs about 620 instructions, mostly its copy.
 //! - Keepalives on many streams cost half a `write` each, because `FuturesUnordered` yields after
 //!   two futures wake themselves.
 //! - `prev_kv` rows in the checkpoint are read on the blocking pool, because a stalled disk must
 //!   not block an `rpc` thread. That costs about 5% of an update's CPU time.
-//! - A list verifies its rows' checksums when it measures the rows. Skipping that would not raise
-//!   the rate, because the same cache misses would occur later. Encoding a page in one pass would
-//!   be about a tenth faster, but needs its memory before the budget has granted it. Sorted
-//!   lookups, and DATA frames that fit one TLS record, make no measurable difference.
+//! - In a list, sorted lookups, and DATA frames that fit one TLS record, make no measurable
+//!   difference.
 
 use std::collections::BTreeMap;
 use std::path::Path;

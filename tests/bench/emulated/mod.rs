@@ -11,6 +11,20 @@
 //! The counts omit the kernel, cache misses and the cost of each instruction. ring cannot be told
 //! to ignore the AES and SHA instructions, which a Pi 4 lacks, and qemu has no ARM64 processor
 //! without them. Only the ARMv7 binary therefore shows ChaCha20, and SHA-256 in software.
+//!
+//! # Where the ARM64 binary's instructions go
+//!
+//! In millions:
+//!
+//! - Updates and lists: AES-GCM 200, copies 50, and CRCs 20. Nothing else takes over 15.
+//! - Puts: the key index 140, LMDB's appends about 130, protobuf about 100, the allocator 80, copies
+//!   60, and AES-GCM 45.
+//! - A read: one descent of LMDB for each row, about 130, and AES-GCM 50.
+//! - A restart: building the key index, about 240. Checking the pages and rows takes the rest.
+//! - A compaction: hashing the rows since the last one, as etcd does, about 90.
+//! - A snapshot: AES-GCM 60, SHA-256 40, and sorting the index entries 35.
+//! - A restore: about a restart, because it loads the new store before it installs it. LMDB's
+//!   appends take another 130, and SHA-256 40.
 
 mod counter;
 
@@ -46,15 +60,15 @@ pub const TASKS: [(&str, &str, f64); 8] = [
     (
         "kubernetes",
         "4,000 guarded updates of 2 kB with a watch, and 20 lists of 1,000 objects",
-        350.0,
+        600.0,
     ),
-    ("put", "100,000 puts of 100 bytes, 100 in each transaction", 700.0),
-    ("read", "Read every key", 250.0),
-    ("restart", "Restart", 300.0),
-    ("hash", "HashKV", 137.0),
-    ("compact", "The first compaction, which removes 4,000 rows", 167.0),
-    ("snapshot", "Snapshot, on the server", 229.0),
-    ("restore", "`snapshot restore`", 440.0),
+    ("put", "100,000 puts of 100 bytes, 100 in each transaction", 1050.0),
+    ("read", "Read every key", 310.0),
+    ("restart", "Restart", 420.0),
+    ("hash", "HashKV", 105.0),
+    ("compact", "The first compaction, which removes 4,000 rows", 200.0),
+    ("snapshot", "Snapshot, on the server", 285.0),
+    ("restore", "`snapshot restore`", 720.0),
 ];
 
 /// A server on an instruction set.

@@ -92,14 +92,16 @@ pub fn features(samples: &Samples) -> Option<String> {
     with_provenance(&features::table::format(samples), features::NAME, samples)
 }
 
-/// The instructions of the ARM binaries.
+/// The instructions of the ARM binaries that were measured.
 pub fn emulated(samples: &Samples) -> Option<String> {
+    let mut columns = emulated::COLUMNS.to_vec();
+    columns.retain(|column| column.figure(samples, "put").is_some());
     let row = |(task, title, _): (&str, &str, f64)| -> Option<Vec<String>> {
-        let cells = emulated::COLUMNS.map(|column| column.figure(samples, task).map(show));
+        let cells = columns.iter().map(|column| column.figure(samples, task).map(show));
         std::iter::once(Some(title.to_owned())).chain(cells).collect()
     };
     let rows: Vec<_> = emulated::TASKS.into_iter().map(row).collect::<Option<_>>()?;
-    let header = [&[""][..], &emulated::COLUMNS.map(|column| column.title)].concat();
+    let header = Vec::from_iter([""].into_iter().chain(columns.iter().map(|column| column.title)));
     with_provenance(&markdown(&header, 1, &rows), emulated::NAME, samples)
 }
 
