@@ -12,8 +12,6 @@ use super::names::{BackupFile, describe_state};
 use crate::error::{Fault, IoContext as _};
 use crate::escape::shell_word;
 
-/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
-pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// The most entries of one level that are searched.
 const MAX_ENTRIES: usize = 200;
 /// How many levels are searched for backups that have moved.
@@ -45,11 +43,11 @@ fn search(top: &Path, mut listings: Listings) -> Result<Listings, Fault> {
     for remaining in (0..=MOVED_DEPTH).rev() {
         let mut next = Vec::new();
         for dir in level {
-            if !is_present(&dir)? {
+            if !is_present(&dir, &[SUBDIRECTORY])? {
                 continue;
             }
             for dir in [dir.join(SUBDIRECTORY), dir.clone()] {
-                if !listings.contains_key(&dir) && is_present(&dir)? {
+                if !listings.contains_key(&dir) && is_present(&dir, &[SUBDIRECTORY])? {
                     listings.insert(dir.clone(), Destination::Directory(dir).backups()?);
                 }
             }
@@ -67,13 +65,13 @@ fn search(top: &Path, mut listings: Listings) -> Result<Listings, Fault> {
 /// Whether `dir` is a directory that Bramble can have written to.
 ///
 /// # Errors
-/// If that is unknown.
-pub fn is_present(dir: &Path) -> Result<bool, Fault> {
+/// If that is unknown. A directory that denies access counts only if it has one of `own_names`.
+pub fn is_present(dir: &Path, own_names: &[&str]) -> Result<bool, Fault> {
     let Err(error) = directory::access(dir, |dir| dir.read_dir().map(drop)) else {
         return Ok(true);
     };
     let is_own = || {
-        (dir.ends_with(SUBDIRECTORY) || dir.ends_with(STORE_SUBDIRECTORY))
+        own_names.iter().any(|name| dir.ends_with(name))
             && directory::access(dir, Path::symlink_metadata).is_ok()
     };
     match Errno::from_io_error(&error) {
@@ -205,7 +203,7 @@ mod tests {
             let link = disk.path().join(name);
             std::os::unix::fs::symlink(&link, &link).unwrap();
         };
-        endless("a/photos");
+        endless("bramble-store");
         assert_eq!(resolve(disk.path()), Ok(disk.path().join("bramble")));
         endless("a/bramble");
         assert!(resolve(disk.path()).unwrap_err().contains("It may have later backups"));

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::{STORE_SUBDIRECTORY, check_responds, chown_tree};
+use bramble_core::backup::{check_responds, chown_tree};
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::{Fault, IoContext as _};
 use bramble_core::escape::shell_word;
@@ -12,6 +12,7 @@ use bramble_core::host::Mount;
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
+use crate::board::machine::disks::STORE_SUBDIRECTORY;
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{

@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::{
-    BackupFile, Chain, Destination, STORE_SUBDIRECTORY, SUBDIRECTORY, access_path, is_present,
-    run_until_hung,
+    BackupFile, Chain, Destination, SUBDIRECTORY, access_path, is_present, run_until_hung,
 };
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::{Fault, IoContext as _};
@@ -19,6 +18,10 @@ use bramble_core::host::Mount;
 use super::mounts::{MOUNT_PARENTS, Mounts};
 use crate::terminal::Result;
 
+/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
+pub const STORE_SUBDIRECTORY: &str = "bramble-store";
+/// The directories that Bramble creates on a disk.
+const OWN_NAMES: &[&str] = &[SUBDIRECTORY, STORE_SUBDIRECTORY];
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most directories at the top of a disk that are searched, besides the [`SUBDIRECTORY`].
@@ -45,7 +48,7 @@ pub fn with_stores() -> Result<BTreeMap<PathBuf, Result<(), String>>> {
     })?;
     let has_store = |point: &Path| {
         let dir = point.join(STORE_SUBDIRECTORY);
-        Ok(is_present(&dir)? && is_present(&DataDir::at(&dir).snap)?)
+        Ok(is_present(&dir, OWN_NAMES)? && is_present(&DataDir::at(&dir).snap, OWN_NAMES)?)
     };
     let found = in_parallel(&points, has_store).filter(|(_, has_store)| *has_store != Ok(false));
     Ok(found.map(|(point, has_store)| (point, has_store.map(drop))).collect())
@@ -99,7 +102,7 @@ fn in_parallel<T: Send + 'static>(
 /// its own search.
 fn search(top: &Path, points: &BTreeSet<PathBuf>) -> Result<BTreeMap<PathBuf, Listing>, Fault> {
     let mut found = BTreeMap::new();
-    if !is_present(top)? {
+    if !is_present(top, OWN_NAMES)? {
         return Ok(found);
     }
     let mut dirs = BTreeSet::from([top.to_owned()]);
@@ -108,7 +111,7 @@ fn search(top: &Path, points: &BTreeSet<PathBuf>) -> Result<BTreeMap<PathBuf, Li
     let nested = Vec::from_iter(dirs.iter().map(|dir| dir.join(SUBDIRECTORY)));
     dirs.extend(nested.into_iter().filter(|dir| !points.contains(dir)));
     for dir in dirs {
-        let listing = match is_present(&dir) {
+        let listing = match is_present(&dir, OWN_NAMES) {
             Ok(false) => continue,
             Ok(true) => list(&dir),
             Err(fault) => Err(fault),

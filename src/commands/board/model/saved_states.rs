@@ -10,14 +10,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{
-    At, BackupFile, Choice, Destination, STORE_SUBDIRECTORY, SUBDIRECTORY, has_moved_backups,
-    is_missing,
+    At, BackupFile, Choice, Destination, SUBDIRECTORY, has_moved_backups, is_missing,
 };
 use bramble_core::escape::{shell_argument, shell_word};
 use bramble_core::pending_file::parent;
 
 use super::backups::moved;
-use crate::board::machine::disks::{self, ListedBackup, Listing};
+use crate::board::machine::disks::{self, ListedBackup, Listing, STORE_SUBDIRECTORY};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::Store;
 use crate::terminal::{Result, failure};
