@@ -46,12 +46,14 @@ fn search(top: &Path, mut listings: Listings) -> Result<Listings, Fault> {
             if !is_present(&dir, &[SUBDIRECTORY])? {
                 continue;
             }
-            for dir in [dir.join(SUBDIRECTORY), dir.clone()] {
-                if !listings.contains_key(&dir) && is_present(&dir, &[SUBDIRECTORY])? {
-                    listings.insert(dir.clone(), Destination::Directory(dir).backups()?);
-                }
+            let nested = dir.join(SUBDIRECTORY);
+            if !listings.contains_key(&nested) && is_present(&nested, &[SUBDIRECTORY])? {
+                listings.insert(nested.clone(), Destination::Directory(nested).backups()?);
             }
-            let is_leaf = dir != top && listings.get(&dir).is_some_and(|list| !list.is_empty());
+            if !listings.contains_key(&dir) {
+                listings.insert(dir.clone(), Destination::Directory(dir.clone()).backups()?);
+            }
+            let is_leaf = dir != top && !listings[&dir].is_empty();
             if remaining > 0 && !is_leaf && next.len() < MAX_ENTRIES {
                 next.extend(directory::access(&dir, subdirectories).at("list", &dir)?);
             }
