@@ -18,9 +18,9 @@
 //! A node has at most 64 keys, or fewer if they exceed 16 KiB. It stores their shared prefix once,
 //! and the first four bytes of each suffix as an integer, so a search compares the prefix once and
 //! then mostly integers. A full node splits where those integers change, such as between two
-//! namespaces, so that both parts get longer prefixes. A node's arrays grow by a quarter and are trimmed when it splits, so
-//! memory use depends little on the order of writes. Only compaction removes keys; a node that
-//! falls below 16 keys and 4 KiB merges with a neighbour.
+//! namespaces, so that both parts get longer prefixes. A node's arrays grow by a quarter and are
+//! trimmed when it splits, so memory use depends little on the order of writes. Only compaction
+//! removes keys; a node that falls below 16 keys and 4 KiB merges with a neighbour.
 //!
 //! # Counting
 //!

@@ -84,7 +84,7 @@ const LEAD_IN: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// What runs on a board.
+/// The Kubernetes workload during a wear measurement.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Load {
     Idle,
@@ -229,7 +229,9 @@ impl Board {
         let revisions = current_revision() - first_revision;
         self.plane.assert_running();
         self.node.assert_ready();
-        workloads.as_ref().inspect(|workloads| workloads.assert_working());
+        if let Some(workloads) = &workloads {
+            workloads.assert_working();
+        }
         drop((workloads, writeback, self.node, self.plane));
 
         let mut figures = self.instance.finish(&window);

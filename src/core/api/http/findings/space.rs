@@ -1,8 +1,8 @@
 //! Checks the quota, the disk's free space, the limits on memory and connections, and the NOSPACE
 //! alarm.
 //!
-//! The sizes of key prefixes include old revisions. Namespaces and keys are shown only to a caller
-//! who may read them.
+//! The sizes of key prefixes include old revisions. Namespaces and keys are shown only to
+//! callers with read permission on them.
 
 use std::time::Duration;
 
