@@ -104,7 +104,7 @@ pub use request::{Requests, request_backup, request_log_piece};
 pub use restore::{RestoreOptions, Restored, new_cluster, restore};
 pub use roll_forward::salvage_with_backup;
 pub(crate) use schedule::start_schedule;
-pub use search::{has_moved_backups, is_present};
+pub use search::{has_moved_backups, is_present, subdirectories};
 pub use source::{K3S_COPIES, K3S_NOTE, Source};
 pub use staging::{Staging, chown_tree};
 pub(crate) use startup::OwnBackups;

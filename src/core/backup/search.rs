@@ -1,7 +1,7 @@
 //! Finds the backups on a disk, when the owner has named the disk and not their directory.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::fs::DirEntry;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
@@ -55,7 +55,7 @@ fn search(top: &Path, mut listings: Listings) -> Result<Listings, Fault> {
             }
             let is_leaf = dir != top && !listings[&dir].is_empty();
             if remaining > 0 && !is_leaf && next.len() < MAX_ENTRIES {
-                next.extend(directory::access(&dir, subdirectories).at("list", &dir)?);
+                next.extend(subdirectories(&dir)?);
             }
         }
         next.truncate(MAX_ENTRIES);
@@ -90,11 +90,14 @@ fn flatten(listings: Listings) -> impl Iterator<Item = (PathBuf, BackupFile)> {
         .flat_map(|(dir, backups)| backups.into_iter().map(move |backup| (dir.clone(), backup)))
 }
 
-/// The entries of `dir` that are directories, or links that may lead to one.
-fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = dir.read_dir()?.flatten();
-    let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
-    Ok(dirs.take(MAX_ENTRIES).map(|entry| entry.path()).collect())
+/// The entries of `dir`, up to a limit, that are directories, or links that may lead to one.
+pub fn subdirectories(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
+    let list = |dir: &Path| {
+        let is_file = |entry: &DirEntry| entry.file_type().is_ok_and(|kind| kind.is_file());
+        let dirs = dir.read_dir()?.filter(|entry| !entry.as_ref().is_ok_and(is_file));
+        dirs.take(MAX_ENTRIES).map(|entry| Ok(entry?.path())).collect()
+    };
+    directory::access(dir, list).at("list", dir)
 }
 
 /// Fails if a directory that may have the latest backups cannot be read.

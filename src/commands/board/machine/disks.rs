@@ -4,15 +4,14 @@
 //! with the cause.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::{
-    BackupFile, Chain, Destination, SUBDIRECTORY, access_path, is_present, run_until_hung,
+    BackupFile, Chain, Destination, SUBDIRECTORY, is_present, run_until_hung, subdirectories,
 };
 use bramble_core::data_dir::DataDir;
-use bramble_core::error::{Fault, IoContext as _};
+use bramble_core::error::Fault;
 use bramble_core::host::Mount;
 
 use super::mounts::{MOUNT_PARENTS, Mounts};
@@ -24,8 +23,6 @@ pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 const OWN_NAMES: &[&str] = &[SUBDIRECTORY, STORE_SUBDIRECTORY];
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// The most directories at the top of a disk that are searched, besides the [`SUBDIRECTORY`].
-const MAX_DIRECTORIES: usize = 200;
 
 /// A full backup and its log.
 pub struct ListedBackup {
@@ -106,7 +103,7 @@ fn search(top: &Path, points: &BTreeSet<PathBuf>) -> Result<BTreeMap<PathBuf, Li
         return Ok(found);
     }
     let mut dirs = BTreeSet::from([top.to_owned()]);
-    dirs.extend(access_path(top, subdirectories).at("list", top)?);
+    dirs.extend(subdirectories(top)?);
     dirs.retain(|dir| dir == top || !points.contains(dir));
     let nested = Vec::from_iter(dirs.iter().map(|dir| dir.join(SUBDIRECTORY)));
     dirs.extend(nested.into_iter().filter(|dir| !points.contains(dir)));
@@ -121,21 +118,6 @@ fn search(top: &Path, points: &BTreeSet<PathBuf>) -> Result<BTreeMap<PathBuf, Li
         }
     }
     Ok(found)
-}
-
-/// The entries of `dir` that are directories, or links that may lead to one.
-fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut dirs = Vec::new();
-    for entry in dir.read_dir()? {
-        let entry = entry?;
-        if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
-            dirs.push(entry.path());
-        }
-        if dirs.len() == MAX_DIRECTORIES {
-            break;
-        }
-    }
-    Ok(dirs)
 }
 
 fn list(dir: &Path) -> Result<Vec<ListedBackup>, Fault> {
