@@ -45,13 +45,16 @@ pub fn write(dir: &Path, ledger: &Ledger, destination: &Destination) -> Result<(
     let backups = Destination::Directory(dir.to_owned()).backups()?;
     let Some(last) = ledger.last_among(backups.iter()) else { return Ok(()) };
     let path = path_of(dir, last);
-    // A share may deny root.
-    let unowned = || Fault::new(format!("cannot read the owner of {}", dir.display()));
-    Owner::of(dir).ok_or_else(unowned)?.act(|| {
+    let create = || {
         let mut file = PendingFile::create(&path)?;
         writeln!(file, "{FIRST_LINE}{destination}").at("write", &path)?;
         file.commit()
-    })
+    };
+    // A share may deny root, and only root can reach the default directory from outside the service.
+    match Owner::of(dir).map(|owner| owner.act(create)) {
+        Some(Ok(())) => Ok(()),
+        Some(Err(_)) | None => create(),
+    }
 }
 
 fn path_of(dir: &Path, last: &BackupFile) -> PathBuf {

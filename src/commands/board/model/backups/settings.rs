@@ -122,7 +122,7 @@ impl BackupSettings {
 
     /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has
     /// considered the quorum.
-    pub fn apply(&self, service: &Service, prove: &dyn Fn() -> Result<()>) -> Result<()> {
+    pub fn apply(&self, service: &Service, prove: impl FnOnce() -> Result<()>) -> Result<()> {
         let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
         if let Err(error) = outcome {
             return Err(error.outcome(match revert(service) {

@@ -117,15 +117,20 @@ impl Change {
             Some(advice) => CommandError::remedy(error, advice),
             None => advise(error, self.destination.as_ref()),
         };
-        let prove = || self.destination.iter().try_for_each(|_| back_up(service)).map_err(advise);
+        let mut undone = None;
+        let mut prove = || {
+            self.destination.iter().try_for_each(|_| back_up(service)).map_err(advise)?;
+            // Once the settings are kept, a rerun no longer knows the earlier directory.
+            undone = earlier.as_ref().and_then(|dir| self.record_move(dir, service).err());
+            Ok(())
+        };
         let outcome = if plan.restarts {
             println_detail!("Restarting bramble.service with the new settings.");
-            self.settings.apply(service, &prove)
+            self.settings.apply(service, prove)
         } else {
             prove()
         };
         outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
-        let undone = earlier.and_then(|dir| self.record_move(&dir, service).err());
         self.report(service);
         Ok(undone)
     }
