@@ -76,7 +76,12 @@ impl Named {
 
     /// Opens the state, and prints its warnings and how it was chosen.
     fn open(&self, options: ReadOptions<'_>) -> Result<Backup, Fault> {
-        self.check_has_not_moved(options.identities)?;
+        if let Source::Scheduled(destination @ Destination::Directory(_)) = &self.source {
+            let member = self.selection.member.as_deref();
+            let timeline = Timeline::list(destination, member, options.identities)?;
+            self.check_has_not_moved(&timeline, |revision| format!("use `--at {revision}`"))
+                .map_err(|refusal| Fault::new(refusal.to_string()))?;
+        }
         let (mut backup, lines) = with_progress(|progress| {
             self.source.open(&self.selection, &self.requester, options, progress)
         })?;
@@ -87,12 +92,13 @@ impl Named {
         Ok(backup)
     }
 
-    /// Fails if the backups have moved on before the selected state, which another destination may have.
-    fn check_has_not_moved(&self, identities: &Identities) -> Result<(), Fault> {
-        let Source::Scheduled(destination @ Destination::Directory(_)) = &self.source else {
-            return Ok(());
-        };
-        let timeline = Timeline::list(destination, self.selection.member.as_deref(), identities)?;
+    /// Fails if the backups of `timeline` have moved on before the selected state, which another
+    /// destination may have. `anyway` says how to do without that, given the last revision here.
+    pub fn check_has_not_moved(
+        &self,
+        timeline: &Timeline,
+        anyway: impl FnOnce(i64) -> String,
+    ) -> Result<(), CommandError> {
         // Opening the source reports any other answer.
         let Answer::Chosen(choice) = timeline.choose(&self.selection, &self.requester) else {
             return Ok(());
@@ -100,11 +106,10 @@ impl Named {
         let revision = choice.end().revision;
         saved_states::check_is_furthest(
             revision,
-            saved_states::backups_after(destination, &choice),
+            saved_states::backups_after(&timeline.destination, &choice),
             |_| "name those backups instead".into(),
-            &format!("use `--at {revision}`"),
+            &anyway(revision),
         )
-        .map_err(|refusal| Fault::new(refusal.to_string()))
     }
 
     /// Creates the data directory of `config`.

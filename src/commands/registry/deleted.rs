@@ -34,11 +34,17 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), CommandError> {
     }
     // A new cluster is compared with the backups of its predecessor by the names of the objects.
     let mut new_cluster = None;
+    let mut completeness = Ok(());
     let read = Backups::list(&view, line).and_then(|backups| {
         if past.read_backups(&backups, Some(since), server.as_mut())? == Relation::OtherStore {
             let mut saved = Past::new(&view, Scope::Objects(has_contents));
             saved.read_backups(&backups, Some(since), None)?;
             new_cluster = Some(std::mem::replace(&mut past, saved).versions);
+        }
+        // Only the same cluster's server knows what has happened since the backups ended.
+        if server.is_none() || new_cluster.is_some() {
+            let anyway = |_| "take the list above".into();
+            completeness = backups.named.check_has_not_moved(&backups.timeline, anyway);
         }
         Ok(())
     });
@@ -73,6 +79,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), CommandError> {
         listing.push(vec![format_time(time), name.to_string(), intact_at.to_string()]);
     }
     listing.show(&mut out)?;
+    completeness.map_err(|error| error.within("later deletions may be missing:"))?;
     unreadable.map_or(Ok(()), |problem| {
         Err(failure(format!(
             "{problem}, so its deletion may have begun before the listed revision. Run this with sudo beside an API server"
