@@ -109,6 +109,7 @@ fn system_every_reader_of_an_abandoned_directory_refuses_a_later_state() {
         "snapshot status /mnt/usb",
         "snapshot restore /mnt/usb --at 0s --data-dir copy",
         "registry get pods shop/web --backup /mnt/usb --at 0s",
+        "registry deleted --backup /mnt/usb",
     ] {
         board.run(&format!("bramble {command}")).failure(1, LATER);
     }
@@ -128,6 +129,28 @@ fn system_old_image_of_a_card_is_not_the_newest_after_a_move() {
     board.ok("cp -a image/. /var/lib/bramble; grep -rl /mnt/new /etc | xargs sed -i s,/mnt/new,/mnt/usb,g");
     board.ok("systemctl daemon-reload");
     board.run("bramble restore --yes").failure(1, "`sudo bramble restore /mnt/new/bramble`");
+}
+
+#[test]
+fn system_old_image_of_a_disk_is_not_adopted_while_the_later_backups_are_away() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("new-disk /mnt/new; new-disk /mnt/ssd; bramble put a 1; bramble disk /mnt/ssd --yes");
+    board.ok("bramble backup /mnt/usb; systemctl stop bramble; cp -a /mnt/ssd/bramble-store /mnt/ssd/image");
+    board.ok("systemctl start bramble; bramble backup /mnt/new; bramble put b 1; bramble backup");
+    board.reinstall();
+    board.ok("umount /mnt/new");
+    board.prints("bramble disk /mnt/ssd --dry-run", &["Adopting"]);
+    board.ok("cd /mnt/ssd; rm -r bramble-store; mv image bramble-store");
+    board.run("bramble disk /mnt/ssd --yes").failure(1, "/mnt/new/bramble may be later");
+}
+
+/// Outside its sandbox, the service's user cannot reach the default directory.
+#[test]
+fn system_move_from_the_default_directory_leaves_a_pointer() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("bramble put a 1; bramble backup; cd /var/lib; mkdir -p private; chmod 700 private");
+    board.ok("cd /var/lib; mv bramble-backups private; chown 61184 private/bramble-backups; ln -s private/bramble-backups .");
+    board.prints("bramble backup /mnt/usb; cat /var/lib/bramble-backups/*.moved", &["moved 1"]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ mod place;
 mod plan;
 mod steps;
 
-use bramble_core::backup::{Attachments, Staging};
+use bramble_core::backup::{Attachments, Ledger, Staging};
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
 use bramble_core::escape::shell_word;
@@ -114,8 +114,9 @@ impl DiskArgs {
         operation.amend(Arguments { is_move: step == DiskAction::Move, ..entry });
         let card = match step {
             DiskAction::Adopt | DiskAction::AdoptInstead => {
-                self.check_is_not_outdated(&disk)?;
-                Some(plan_card(board, &DataDir::at(&place.found), &disk)?)
+                let dirs = DataDir::at(&place.found);
+                self.check_is_not_outdated(&disk, &dirs)?;
+                Some(plan_card(board, &dirs, &disk)?)
             }
             DiskAction::Move | DiskAction::AwaitRestore => None,
         };
@@ -158,17 +159,21 @@ impl DiskArgs {
         Ok(())
     }
 
-    /// Fails if a disk has a backup from beyond the `store` to adopt, unless the owner has chosen
-    /// that store.
-    fn check_is_not_outdated(&self, store: &Store) -> Result<()> {
+    /// Fails if backups may reach beyond the `store` to adopt, which is in `dirs`, unless the owner has
+    /// chosen that store.
+    fn check_is_not_outdated(&self, store: &Store, dirs: &DataDir) -> Result<()> {
         // A member gets the rest from its cluster.
         let Some(store) = store.intact().filter(|store| store.is_alone()) else { return Ok(()) };
         if self.keep.is_some() {
             return Ok(());
         }
+        let mut others = saved_states::backups_on_disks(&|_| true)?;
+        if let Some(last) = Ledger::load(&dirs.member).last {
+            others.extend(saved_states::backups_moved_after(&last.name, &others));
+        }
         saved_states::check_is_furthest(
             store.revision,
-            saved_states::backups_on_disks(&|_| true)?,
+            others,
             |place| format!("run `{}`", place.command()),
             &format!("run `{} --keep disk`", self.command()),
         )

@@ -165,16 +165,33 @@ pub fn backups_after(destination: &Destination, choice: &Choice<'_>) -> Vec<Save
     let Some(last) = last.filter(|last| last.highest_revision() < wanted) else {
         return Vec::new();
     };
-    let mut states = match moved::read(dir, &last.full) {
-        Ok(next) => follow_moves(next, &mut BTreeSet::from([dir.clone()]), &|_| true),
-        Err(fault) => vec![SavedState::unreadable(destination.to_string(), fault.to_string())],
-    };
+    let mut states = moves_after(dir, &last.full);
     if choice.at.is_some() {
         // The furthest destination may begin after the moment.
         states.retain(|state| state.rank() > reached);
         states.truncate(1);
     }
     states
+}
+
+/// The destinations to which the backups in one of the `states` have moved after the backup with this
+/// `name`. A store whose last backup that is has not made the move, so an unreadable one counts too.
+pub fn backups_moved_after(name: &str, states: &[SavedState]) -> Vec<SavedState> {
+    let moves = |state: &SavedState| match &state.place {
+        Place::Backups { location, last: Some(last) } if last.name == name => {
+            moves_after(Path::new(location), last)
+        }
+        _ => Vec::new(),
+    };
+    states.iter().flat_map(moves).collect()
+}
+
+/// Each destination of the backups since `last`, which is in `dir`.
+fn moves_after(dir: &Path, last: &BackupFile) -> Vec<SavedState> {
+    match moved::read(dir, last) {
+        Ok(next) => follow_moves(next, &mut BTreeSet::from([dir.to_owned()]), &|_| true),
+        Err(fault) => vec![SavedState::unreadable(dir.display().to_string(), fault.to_string())],
+    }
 }
 
 /// The backups at `next`, and then those at each destination to which they have moved. It ends at a
