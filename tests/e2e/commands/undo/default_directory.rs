@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bramble::pb::etcdserverpb::CompactionRequest;
 use tempfile::TempDir;
 
 use super::*;
@@ -11,6 +12,7 @@ use crate::e2e::backup::scheduled::request;
 use crate::support::command::run;
 use crate::support::dataset::dump;
 use crate::support::http;
+use crate::support::measure::usage::number;
 use crate::support::wait::until;
 
 /// A store with a Secret and a Node in its first full backup.
@@ -99,6 +101,31 @@ fn idle_kubernetes_writes_no_piece_and_the_chain_continues() {
     run(&under_test(), &[&restore, &restored.restore_flags()[..]].concat()).success();
     restored.restart();
     assert_eq!(dump(&restored.client()), expected);
+}
+
+/// The piece lists the rows that have survived the compaction, which the key index knows.
+#[test]
+fn change_after_an_idle_span_does_not_read_the_store() {
+    const VALUE_BYTES: usize = 500_000;
+    let dir = TempDir::new().unwrap();
+    let mut store = start(dir.path(), &["--backup-log-interval=1s"]);
+    for n in 0..8 {
+        store.put_bytes(&format!("configmaps/shop/{n}"), vec![b'x'; VALUE_BYTES]);
+    }
+    let all = CompactionRequest { physical: true, ..compact(await_log(&store)) };
+    store.server.client().call(&all);
+    request(&store.server).unwrap();
+    // Only the checkpoint has the values now.
+    store.server.terminate();
+    store.server.restart();
+    (0..2).for_each(|_| idle(&store));
+    let io = format!("/proc/{}/io", store.server.pid());
+    let bytes_read = || number(&fs::read_to_string(&io).unwrap(), "rchar:");
+    let before = bytes_read();
+    store.put("secrets/shop/db", json!({"data": {"password": "second"}}));
+    await_log(&store);
+    let read = bytes_read() - before;
+    assert!(read < VALUE_BYTES as u64, "{read} bytes");
 }
 
 #[test]
