@@ -417,14 +417,12 @@ impl Node {
 
     /// The position of the first key that a split takes from this node. A node that has outgrown
     /// [`MAX_KEYS`] by one key is split between two groups of keys, such as namespaces, so that each
-    /// part gets a long prefix.
+    /// part gets a long prefix. A tiny part could stay tiny, and the other would split again at once.
     fn split_position(&self) -> usize {
         let len = self.keys.len();
         let is_any_part_valid = len == MAX_KEYS + 1 && self.keys.size() <= MAX_BYTES;
-        let is_branch = matches!(self.items, Items::Branch(_));
         match self.keys.boundary() {
-            // A branch passes that key to its parent, and its second part needs another.
-            Some(at) if is_any_part_valid => at.min(len - 1 - usize::from(is_branch)),
+            Some(at) if is_any_part_valid && at.min(len - at) >= MAX_KEYS / 4 => at,
             _ => len / 2,
         }
     }

@@ -206,3 +206,20 @@ fn kubernetes_keys_take_under_80_bytes_in_any_order() {
         assert!(per_key < 80, "{per_key} bytes per key with stride {stride}");
     }
 }
+
+/// Each key sorts just after a group that fills a leaf.
+#[test]
+fn keys_beside_a_full_group_get_no_leaves_of_their_own() {
+    let mut pair = Pair::default();
+    for last in 0..MAX_KEYS as u8 {
+        pair.write(&[&[1; 30][..], &[last]].concat(), true);
+    }
+    for shared in 0..20 {
+        for last in (5..u8::MAX).rev() {
+            pair.write(&[&vec![1; shared][..], &[last]].concat(), true);
+        }
+    }
+    pair.check();
+    let per_key = heap_bytes(&pair.tree.root) / pair.tree.len();
+    assert!(per_key < 80, "{per_key} bytes per key");
+}
