@@ -107,11 +107,17 @@ impl SortedKeys {
             return Err(if key < self.prefix() { 0 } else { self.len() });
         };
         let head = head(suffix);
-        let mut low = 0;
-        let mut high = self.len();
+        // The heads are searched without branches, which the processor could not predict.
+        let mut low = self.slots.partition_point(|slot| slot.head < head);
+        let is_equal = |at: usize| self.slots.get(at).is_some_and(|slot| slot.head == head);
+        let mut high = if is_equal(low + 1) {
+            self.slots.partition_point(|slot| slot.head <= head)
+        } else {
+            low + usize::from(is_equal(low))
+        };
         while low < high {
             let middle = low.midpoint(high);
-            match self.slots[middle].head.cmp(&head).then_with(|| self.suffix(middle).cmp(suffix)) {
+            match self.suffix(middle).cmp(suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
