@@ -149,7 +149,7 @@ impl Store {
             return Err(HistoryError::Compacted(state.compacted));
         }
         if let Some(ranges) = &ranges
-            && let Some(written) = Written::find(&state.index, ranges, from)
+            && let Some(written) = Written::find(&state.index, ranges, from, max_bytes)
         {
             drop(state);
             return self.look_up_page(page, from, written, from.max(current + 1));

@@ -194,6 +194,18 @@ fn page_of_quiet_keys_skips_the_other_rows() {
     }
 }
 
+/// A scan would end its first page among the busy rows, before any event.
+#[test]
+fn page_of_a_few_large_rows_skips_the_other_rows() {
+    let (_dir, store) = fresh();
+    let large = "v".repeat(1 << 20);
+    for key in ["busy"; 10].into_iter().chain(["quiet"; 5]) {
+        write_put(&store, key, &large);
+    }
+    let page = store.page(2, 1, &Ranges(&[KeyRange::One(b"quiet")])).unwrap();
+    assert_eq!((page.events.len(), page.next), (1, 13));
+}
+
 /// The search of the index gives up, and the deletion's tombstones are not encoded in memory.
 #[test]
 fn pages_of_many_changed_keys_are_complete() {
