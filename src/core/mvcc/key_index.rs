@@ -39,6 +39,11 @@ impl IndexEntry {
         Revision { main: self.main, sub: self.sub_and_kind & !TOMBSTONE }
     }
 
+    /// A number that sorts like the revision. Unlike two fields, it is compared without a branch.
+    pub fn order(&self) -> i128 {
+        i128::from(self.main) << u32::BITS | i128::from(self.sub_and_kind & !TOMBSTONE)
+    }
+
     /// Whether the row is a tombstone.
     pub fn is_tombstone(self) -> bool {
         self.sub_and_kind & TOMBSTONE != 0

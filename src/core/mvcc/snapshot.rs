@@ -16,7 +16,8 @@ use super::stored::STEP_ROWS;
 use crate::error::Fault;
 
 /// The fewest entries that one pass over the key index yields, unless it is the last. A large index
-/// yields a quarter of its keys, so the entries take a small share of its memory.
+/// yields a quarter of its keys, or of the entries so far. The entries then take a small share of
+/// its memory, and a long history needs few passes.
 const MIN_SORTED_ENTRIES: usize = if cfg!(test) { 8 } else { 64 << 10 };
 
 /// A view of the store at one revision, read page by page. It holds no lock and no read transaction
@@ -153,8 +154,12 @@ impl StoreSnapshot {
         mut each: impl FnMut(&[IndexEntry]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let mut left = Revision::default()..Revision::first_of(main.min(self.at) + 1);
+        let keys = self.store.state().index.len();
+        let mut visited = 0;
         while !left.is_empty() {
-            let (entries, end) = self.oldest_entries(left.clone())?;
+            let kept = MIN_SORTED_ENTRIES.max(keys.max(visited) / 4);
+            let (entries, end) = self.oldest_entries(left.clone(), kept)?;
+            visited += entries.len();
             entries.chunks(STEP_ROWS).try_for_each(&mut each)?;
             left.start = end;
         }
@@ -162,12 +167,12 @@ impl StoreSnapshot {
     }
 
     /// Makes one pass over the key index. Returns the entries at the start of `wanted`, in order,
-    /// and the revision at which they end.
+    /// and the revision at which they end. They are at least `kept`, unless no more are wanted.
     fn oldest_entries(
         &self,
         mut wanted: Range<Revision>,
+        kept: usize,
     ) -> Result<(Vec<IndexEntry>, Revision), Fault> {
-        let kept = MIN_SORTED_ENTRIES.max(self.store.state().index.len() / 4);
         let mut entries = Vec::new();
         let mut next = Some(Vec::new());
         while let Some(from) = next {
@@ -183,12 +188,12 @@ impl StoreSnapshot {
             drop(keys);
             drop(state);
             if entries.len() >= 2 * kept {
-                let by_revision = |entry: &IndexEntry| entry.revision();
-                wanted.end = entries.select_nth_unstable_by_key(kept, by_revision).1.revision();
+                wanted.end =
+                    entries.select_nth_unstable_by_key(kept, IndexEntry::order).1.revision();
                 entries.truncate(kept);
             }
         }
-        entries.sort_unstable_by_key(|entry| entry.revision());
+        entries.sort_unstable_by_key(IndexEntry::order);
         Ok((entries, wanted.end))
     }
 

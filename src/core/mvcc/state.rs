@@ -85,7 +85,7 @@ impl Garbage {
         for step in pruned {
             revisions.extend(step);
         }
-        revisions.sort_unstable_by_key(|entry| entry.revision());
+        revisions.sort_unstable_by_key(IndexEntry::order);
         Garbage { compacted, revisions, removed: 0 }
     }
 
