@@ -131,7 +131,10 @@ pub fn write_piece(
                     .write(&mut chunk)
                     .map_err(failed)?;
             }
-            if chunk.len() >= BATCH_BYTES { send(&mut chunk) } else { Ok(()) }
+            if chunk.len() >= BATCH_BYTES {
+                send(&mut chunk)?;
+            }
+            pause()
         })?;
     }
     keyspace.seek(header.from + 1);
