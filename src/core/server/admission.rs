@@ -50,8 +50,8 @@ const LARGE_COMMAND_BYTES: u64 = 1 << 20;
 const MULTI_PAGE_BYTES: u64 = 8 << 10;
 /// How often free disk space and memory use are sampled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Approximate index memory per additional revision of a key.
-const REVISION_BYTES: u64 = 24;
+/// Approximate index memory per additional revision of a key: its entry, and spare capacity.
+const REVISION_BYTES: u64 = 32;
 
 /// The configured limits.
 pub(super) struct Limits {
