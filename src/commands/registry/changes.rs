@@ -11,7 +11,7 @@ use super::names::Name;
 use super::replay::Until;
 use super::source::{KeySource, Keys, Stored, Write, index, scan};
 use crate::frontend::spool::Sorter;
-use crate::terminal::CommandError;
+use crate::terminal::{CommandError, failure};
 
 /// The objects that have changed, in name order.
 pub(super) type Changes<'a> = Box<dyn Iterator<Item = (Name, ObjectChange)> + 'a>;
@@ -139,7 +139,11 @@ pub(super) fn sum_writes<'a>(
     to: i64,
     with_values: bool,
 ) -> Result<Changes<'a>, CommandError> {
-    if from >= to {
+    if from > to {
+        return Err(failure(format!("revision {from} is later than revision {to}"))
+            .hint("name the earlier one first"));
+    }
+    if from == to {
         return Ok(Box::new(std::iter::empty()));
     }
     let keys = Keys::under(&view.path);

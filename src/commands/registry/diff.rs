@@ -35,17 +35,22 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), CommandError> {
         (Point::Revision(_), None | Some(Point::Revision(_))) if from > 0 => {
             let current = old.revision(&view.path)?;
             let to = if let Some(Point::Revision(to)) = args.to { to } else { current };
-            check_not_future(to, current)?;
+            check_not_future(from.max(to), current)?;
             sum_writes(&mut old, &view, from, to, with_values)?
         }
         _ => match open(args.to.as_ref(), Need::State, &view, line)? {
             (mut source @ KeySource::Server(_), to) if old.server().is_some() => {
                 let from = if from > 0 { from } else { old.revision(&view.path)? };
                 let current = source.revision(&view.path)?;
-                check_not_future(to, current)?;
+                check_not_future(from.max(to), current)?;
                 sum_writes(&mut old, &view, from, if to > 0 { to } else { current }, with_values)?
             }
-            (source, to) => compare_states([(&mut old, from), (new.insert(source), to)], &view)?,
+            (source, to) => {
+                if !matches!(args.from, Point::Backup(_)) {
+                    eprintln_lossy!("Comparing two states, without the writes between them.");
+                }
+                compare_states([(&mut old, from), (new.insert(source), to)], &view)?
+            }
         },
     };
     if with_values {

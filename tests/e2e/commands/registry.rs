@@ -443,6 +443,17 @@ fn export_omits_what_the_cluster_has_set() {
 }
 
 #[test]
+fn diff_refuses_a_future_or_reversed_range() {
+    let server = Server::builder().start();
+    for value in ["1", "2"] {
+        server.client().call(&put("/registry/things/a", value));
+    }
+    registry(&server, "diff 99").failure(1, "revision 99 is in the future");
+    registry(&server, "diff 3 2").failure(1, "revision 3 is later than revision 2");
+    assert_eq!(registry(&server, "diff 3 --values").success(), "");
+}
+
+#[test]
 fn diff_reads_values_after_a_compaction_and_without_transactions() {
     let server = Server::builder().flag("--max-txn-ops=1").start();
     let client = server.client();
