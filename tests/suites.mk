@@ -94,7 +94,7 @@ SUITES := $(RELEASE_SUITES) $(SHORT_SUITES) $(PARTLY_GATED_SUITES)
 LIST_SUITES = printf '%s\n' "SUITE is one of:" "  whole in release-check: $(RELEASE_SUITES)" \
 	"  shortened in release-check: $(SHORT_SUITES) $(PARTLY_GATED_SUITES)"
 
-short-sim: SHORT = SEEDS=300
+short-sim: SHORT = SEEDS=300 SIM_PROFILE=test
 short-diff: SHORT = N=10000
 short-crash: SHORT = N=40
 short-crash-disk: SHORT = RUNS=100 EACH_IO_STEP=29 DAMAGED_STEP=37 DAMAGE_CASES=5 SKIP=all_power_cuts
@@ -121,8 +121,9 @@ OPTIMISED = BRAMBLE_BIN=$(abspath $(or $(AT),$(STATIC)))
 soak: ## Run a long suite: SUITE=sim, diff, crash, ... (without SUITE: list them)
 	@$(if $(filter $(SUITE),$(SUITES)),$(MAKE) --no-print-directory soak-$(SUITE),$(LIST_SUITES); test -z "$(SUITE)")
 
+# The optimised build pays for itself after about 1,000 seeds.
 soak-sim: toolchain
-	SEED=$(SEED) SEEDS=$(or $(SEEDS),10000) $(TEST) --test sim -- --ignored --nocapture --test-threads=1
+	SEED=$(SEED) SEEDS=$(or $(SEEDS),10000) $(TEST) --profile $(or $(SIM_PROFILE),load) --test sim -- --ignored --nocapture --test-threads=1
 soak-diff: toolchain oracle
 	N=$(or $(N),200000) $(SOAK) compat::differential::
 soak-crash: toolchain
