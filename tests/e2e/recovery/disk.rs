@@ -68,6 +68,17 @@ fn system_new_card_takes_the_furthest_of_a_log_and_a_disk() {
 }
 
 #[test]
+fn system_new_card_names_its_backups_after_other_settings() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("mkdir /mnt/ssd; mount -t tmpfs /dev/sdx1 /mnt/ssd; bramble put a 1; bramble backup /mnt/usb/other");
+    board.reinstall();
+    for command in ["disk /mnt/ssd --yes", "backup /mnt/usb", "backup --off"] {
+        board.ok(&format!("bramble {command}"));
+        board.prints("bramble status -w json", &["sudo bramble restore /mnt/usb/other"]);
+    }
+}
+
+#[test]
 fn system_new_card_takes_no_unreadable_directory_for_an_empty_one() {
     let Some(board) = Board::boot() else { return };
     board.ok("mkdir /mnt/ssd; mount -t tmpfs /dev/sdx1 /mnt/ssd; bramble put a 1; bramble backup /mnt/usb");

@@ -34,15 +34,18 @@ pub struct ListedBackup {
 /// The backups in one directory, or why it cannot be listed.
 pub type Listing = Result<Vec<ListedBackup>, String>;
 
-/// The mount points of the disks with a store that `bramble disk` has put there. Those that cannot
-/// be searched have an error.
-pub fn with_stores() -> Result<BTreeMap<PathBuf, Result<(), String>>> {
+/// The mount points of the disks with a store that `bramble disk` has put there, other than the present
+/// one in `data_dir`. Those that cannot be searched have an error.
+pub fn with_stores(data_dir: &Path) -> Result<BTreeMap<PathBuf, Result<(), String>>> {
     // Pods can write to their volumes, which are mounted below the kubelet's directory.
-    let points = mount_points(|mount| {
+    let mut points = mount_points(|mount| {
         mount.source.starts_with("/dev/")
             && !mount.point.starts_with("/var/lib/kubelet")
             && !mount.is_remote()
     })?;
+    if let Ok(present) = data_dir.canonicalize() {
+        points.retain(|point| point.join(STORE_SUBDIRECTORY) != present);
+    }
     let has_store = |point: &Path| {
         let dir = point.join(STORE_SUBDIRECTORY);
         Ok(is_present(&dir, OWN_NAMES)? && is_present(&DataDir::at(&dir).snap, OWN_NAMES)?)

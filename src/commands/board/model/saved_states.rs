@@ -6,7 +6,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{
@@ -117,11 +116,8 @@ pub fn check_is_furthest(
 /// cannot be read. A cluster's member gets the later writes from the others.
 pub fn read_stores(data_dir: &Path) -> Result<Vec<SavedState>> {
     let mut states = Vec::new();
-    for (point, searched) in disks::with_stores()? {
+    for (point, searched) in disks::with_stores(data_dir)? {
         let dir = point.join(STORE_SUBDIRECTORY);
-        if fs::canonicalize(data_dir).is_ok_and(|own| own == dir) {
-            continue;
-        }
         let read = || Store::lock(&dir, None).map_err(|fault| fault.cause().to_owned());
         let revision = match searched.and_then(|()| read()) {
             Ok((Store::Intact(store), _)) if store.is_alone() => Ok(store.revision),
@@ -251,6 +247,8 @@ impl End {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use bramble_core::backup::{Identities, Requester, Selection, Timeline};
 
     use super::*;

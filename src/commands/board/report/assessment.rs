@@ -1,10 +1,12 @@
 //! Inspects this board's k3s and its volumes, and gathers the findings about them.
 
+use bramble_core::backup::Destination;
 use bramble_core::escape::shell_word;
 use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::K3sReport;
 
 use crate::board::machine::{access, disks};
+use crate::board::model::backups::installed_destination;
 use crate::board::model::board::Board;
 use crate::board::model::k3s::facts::{K3sFacts, StoreKind};
 use crate::board::model::k3s::handover::{Handover, UNFINISHED};
@@ -139,7 +141,13 @@ fn withheld_settings(facts: &K3sFacts, k3s: &Installation, service: &Service) ->
 /// A new card that has a disk with its predecessor's store or backups.
 fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
     let service = board.service().ok()?;
-    if !(facts.is_serving && facts.store.kind == StoreKind::Empty && service.has_default_backups())
+    if !facts.is_serving || facts.store.kind != StoreKind::Empty {
+        return None;
+    }
+    // A plain `restore` finds the backups of a destination that the owner has named.
+    let may_have_backups = |place: Destination| !place.backups().is_ok_and(|all| all.is_empty());
+    if !service.has_default_backups()
+        && installed_destination(service).is_some_and(may_have_backups)
     {
         return None;
     }
@@ -150,7 +158,7 @@ fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
     }
     // Reading a store takes its lock, which would make a concurrent `disk` fail. So a store is
     // advised unread, and `disk` compares it with the backups.
-    let (place, error) = match disks::with_stores().ok()?.pop_first() {
+    let (place, error) = match disks::with_stores(&service.config.data_dir).ok()?.pop_first() {
         Some((point, searched)) => (Place::Store(point), searched.err()),
         None => {
             let found = saved_states::furthest(saved_states::backups_on_disks(&|_| true).ok()?)?;

@@ -192,7 +192,7 @@ pub fn only_saved_state(board: &Board) -> Option<PathBuf> {
     };
     let is_only = !service.has_other_destination()
         && has_no_backups()
-        && disks::with_stores().is_ok_and(|stores| stores.is_empty())
+        && disks::with_stores(&service.config.data_dir).is_ok_and(|stores| stores.is_empty())
         && disks::backups().is_ok_and(|backups| backups.is_empty());
     is_only.then_some(dir)
 }
