@@ -121,7 +121,7 @@ OPTIMISED = BRAMBLE_BIN=$(abspath $(or $(AT),$(STATIC)))
 soak: ## Run a long suite: SUITE=sim, diff, crash, ... (without SUITE: list them)
 	@$(if $(filter $(SUITE),$(SUITES)),$(MAKE) --no-print-directory soak-$(SUITE),$(LIST_SUITES); test -z "$(SUITE)")
 
-# The optimised build pays for itself after about 1,000 seeds.
+# A short run is not worth the optimised build, and sets SIM_PROFILE=test.
 soak-sim: toolchain
 	SEED=$(SEED) SEEDS=$(or $(SEEDS),10000) $(TEST) --profile $(or $(SIM_PROFILE),load) --test sim -- --ignored --nocapture --test-threads=1
 soak-diff: toolchain oracle
