@@ -24,10 +24,13 @@ pub fn bounded<T: Send + 'static>(
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let Some(&timeout) = DIRECTORY_TIMEOUT.get() else { return operation() };
-    run_until_hung([operation], timeout).next().unwrap_or_else(|| {
+    let (sender, result) = mpsc::channel();
+    // A command makes hundreds of these calls, and a new thread costs more than most of them.
+    smol::unblock(move || _ = sender.send(operation())).detach();
+    result.recv_timeout(timeout).unwrap_or_else(|_| {
         let cause = format!("it has not responded for {timeout:?}: check its mount");
         Err(io::Error::new(io::ErrorKind::TimedOut, cause))
-    })?
+    })
 }
 
 /// Runs each of `operations` on its own thread, and yields their results as they arrive. An error
