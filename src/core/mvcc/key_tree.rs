@@ -41,6 +41,8 @@ use super::sorted_keys::{Key, SortedKeys, release, reserve};
 
 /// A node with more keys is split.
 const MAX_KEYS: usize = KeySet::CAPACITY;
+/// A node with fewer keys is underfull, and a split leaves none that small.
+const MIN_KEYS: usize = MAX_KEYS / 4;
 /// A node whose keys occupy more bytes is split too, so that an insertion moves few bytes.
 const MAX_BYTES: usize = 16 << 10;
 /// Fewest keys of a node that is split. Each half of a branch then has a key and two children.
@@ -267,7 +269,7 @@ impl Node {
     }
 
     fn is_underfull(&self) -> bool {
-        self.keys.len() < MAX_KEYS / 4 && self.keys.size() < MAX_BYTES / 4
+        self.keys.len() < MIN_KEYS && self.keys.size() < MAX_BYTES / 4
     }
 
     fn leaf_for(&self, key: &[u8]) -> (&Arc<SortedKeys>, &[KeyIndex]) {
@@ -422,7 +424,7 @@ impl Node {
         let len = self.keys.len();
         let is_any_part_valid = len == MAX_KEYS + 1 && self.keys.size() <= MAX_BYTES;
         match self.keys.boundary() {
-            Some(at) if is_any_part_valid && at.min(len - at) >= MAX_KEYS / 4 => at,
+            Some(at) if is_any_part_valid && at.min(len - at) >= MIN_KEYS => at,
             _ => len / 2,
         }
     }
