@@ -18,12 +18,19 @@ impl Owner {
         path.metadata().ok().map(|file| Owner { user: file.uid(), group: file.gid() })
     }
 
-    /// Runs `operation` with this owner's file permissions instead of root's.
+    /// Runs `operation` with this owner's file permissions instead of root's. A thread that it
+    /// started would keep them, so it must not use a thread pool.
     pub fn act<T>(self, operation: impl FnOnce() -> T) -> T {
         let previous = self.assume();
         let result = operation();
         previous.assume();
         result
+    }
+
+    /// Runs `change` as this owner, and as root if that fails. A share may deny root, whereas the
+    /// owner may be unable to pass a directory above its own.
+    pub fn act_or_root<T, E>(self, change: impl Fn() -> Result<T, E>) -> Result<T, E> {
+        self.act(&change).or_else(|_| change())
     }
 
     /// Returns the previous ids.

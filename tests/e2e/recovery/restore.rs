@@ -154,6 +154,22 @@ fn system_move_from_the_default_directory_leaves_a_pointer() {
 }
 
 #[test]
+fn system_pointer_precedes_the_first_backup_after_a_pause() {
+    let Some(board) = Board::boot() else { return };
+    board.ok("new-disk /mnt/new; bramble put a 1; bramble backup /mnt/usb; bramble backup --off");
+    board.ok("mkdir /mnt/new/bramble; mount -o remount,bind,ro /mnt/new");
+    board.run("bramble backup /mnt/new").failure(1, "previous settings are back");
+    board.run("ls /mnt/usb/bramble/*.moved").failure(2, "No such file");
+
+    // The command is killed once a restart would send a backup there.
+    board.ok("mount -o remount,bind,rw /mnt/new");
+    let kill =
+        "strace -o /dev/null -P /run/systemd/system/bramble.service.d -e inject=fsync:signal=KILL";
+    assert_eq!(board.run(&format!("{kill} bramble backup /mnt/new || exit")).code, Some(128 + 9));
+    board.prints("cat /mnt/usb/bramble/*.moved", &["/mnt/new/bramble"]);
+}
+
+#[test]
 fn system_move_without_a_pointer_stands_but_fails() {
     let Some(board) = Board::boot() else { return };
     board.ok("new-disk /mnt/new; bramble put a 1; bramble backup /mnt/usb");

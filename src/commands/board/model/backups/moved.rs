@@ -38,6 +38,24 @@ pub fn read(dir: &Path, last: &BackupFile) -> Result<Option<String>, Fault> {
 /// Records in `dir` that the backups of the store with this `ledger` now go to `destination`. It
 /// does nothing if `dir` is missing, or has none of them.
 pub fn write(dir: &Path, ledger: &Ledger, destination: &Destination) -> Result<(), Fault> {
+    change(dir, ledger, |path| {
+        let mut file = PendingFile::create(path)?;
+        writeln!(file, "{FIRST_LINE}{destination}").at("write", path)?;
+        file.commit()
+    })
+}
+
+/// Takes back what [`write()`] has recorded.
+pub fn remove(dir: &Path, ledger: &Ledger) -> Result<(), Fault> {
+    change(dir, ledger, |path| fs::remove_file(path).at("remove", path))
+}
+
+/// Runs `edit` on the path of the store's pointer in `dir`, if that has backups of the store.
+fn change(
+    dir: &Path,
+    ledger: &Ledger,
+    edit: impl Fn(&Path) -> Result<(), Fault>,
+) -> Result<(), Fault> {
     check_responds(dir)?;
     if is_missing(dir) {
         return Ok(());
@@ -45,15 +63,9 @@ pub fn write(dir: &Path, ledger: &Ledger, destination: &Destination) -> Result<(
     let backups = Destination::Directory(dir.to_owned()).backups()?;
     let Some(last) = ledger.last_among(backups.iter()) else { return Ok(()) };
     let path = path_of(dir, last);
-    let create = || {
-        let mut file = PendingFile::create(&path)?;
-        writeln!(file, "{FIRST_LINE}{destination}").at("write", &path)?;
-        file.commit()
-    };
-    // A share may deny root, and only root can reach the default directory from outside the service.
-    match Owner::of(dir).map(|owner| owner.act(create)) {
-        Some(Ok(())) => Ok(()),
-        Some(Err(_)) | None => create(),
+    match Owner::of(dir) {
+        Some(owner) => owner.act_or_root(|| edit(&path)),
+        None => edit(&path),
     }
 }
 

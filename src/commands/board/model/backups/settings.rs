@@ -122,15 +122,14 @@ impl BackupSettings {
 
     /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has
     /// considered the quorum.
-    pub fn apply(&self, service: &Service, prove: impl FnOnce() -> Result<()>) -> Result<()> {
-        let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
-        if let Err(error) = outcome {
-            return Err(error.outcome(match revert(service) {
+    pub fn apply<T>(&self, service: &Service, prove: impl FnOnce() -> Result<T>) -> Result<T> {
+        match self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove()) {
+            Ok(proof) => self.keep().map(|()| proof),
+            Err(error) => Err(error.outcome(match revert(service) {
                 Ok(()) => "The previous settings are back in force".to_owned(),
                 Err(second) => format!("Returning to the previous settings failed too: {second}"),
-            }));
+            })),
         }
-        self.keep()
     }
 
     /// Makes these the settings of every later start.

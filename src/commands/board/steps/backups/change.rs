@@ -117,12 +117,16 @@ impl Change {
             Some(advice) => CommandError::remedy(error, advice),
             None => advise(error, self.destination.as_ref()),
         };
-        let mut undone = None;
-        let mut prove = || {
+        // While backups are off, only the ledger names the earlier directory, and the first new
+        // backup replaces that entry. The pointer therefore precedes it, and `prove` reports a failure.
+        let is_off = installed_destination(service).is_none();
+        if is_off && let Some(dir) = &earlier {
+            _ = self.record_move(dir, service);
+        }
+        let prove = || {
             self.destination.iter().try_for_each(|_| back_up(service)).map_err(advise)?;
             // Once the settings are kept, a rerun no longer knows the earlier directory.
-            undone = earlier.as_ref().and_then(|dir| self.record_move(dir, service).err());
-            Ok(())
+            Ok(earlier.as_ref().and_then(|dir| self.record_move(dir, service).err()))
         };
         let outcome = if plan.restarts {
             println_detail!("Restarting bramble.service with the new settings.");
@@ -130,9 +134,17 @@ impl Change {
         } else {
             prove()
         };
-        outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
-        self.report(service);
-        Ok(undone)
+        if outcome.is_ok() {
+            self.report(service);
+            return outcome;
+        }
+        if let Some(dir) = created {
+            directory::remove_empty(dir);
+        }
+        if is_off && let Some(dir) = &earlier {
+            _ = moved::remove(dir, &Ledger::load(&service.config.dirs().member));
+        }
+        outcome
     }
 
     /// Leaves a pointer to the new destination in the `earlier` directory. The change stands even if

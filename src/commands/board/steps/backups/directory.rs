@@ -77,7 +77,7 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<()> {
         create(dir, owner).map_err(|error| {
             CommandError::from(Fault::io("create", dir, &error)).remedy(advice(dir, owner))
         })?;
-        return Ok(sync_dir(parent(dir)).or_else(|_| owner.act(|| sync_dir(parent(dir))))?);
+        return Ok(owner.act_or_root(|| sync_dir(parent(dir)))?);
     }
     let backups = Destination::Directory(dir.to_owned()).backups()?;
     let is_own = |file: &BackupFile| members.iter().any(|member| file.is_of(member));
@@ -124,8 +124,9 @@ fn advice(dir: &Path, owner: Owner) -> String {
 /// The service's user tries first: with `root_squash`, root's directory would belong to `nobody`
 /// for good.
 fn create(dir: &Path, owner: Owner) -> io::Result<()> {
-    let create = || DirBuilder::new().mode(0o700).create(dir);
-    owner.act(create).or_else(|_| create().map(|()| give(dir, owner)))
+    owner.act_or_root(|| DirBuilder::new().mode(0o700).create(dir))?;
+    give(dir, owner);
+    Ok(())
 }
 
 fn give(path: &Path, owner: Owner) {
