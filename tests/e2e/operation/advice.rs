@@ -45,6 +45,19 @@ fn system_slow_way_back_to_one_board_and_to_sqlite_leaves_no_false_advice() {
 }
 
 #[test]
+fn system_disk_after_leave_awaits_no_restore() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok("bramble disk /mnt/ssd --yes; bramble k3s leave --yes");
+    for place in ["/mnt/ssd", "/var/lib/bramble"] {
+        site.prints(&format!("bramble disk {place} --yes"), &["The service stays off"]);
+        let status = site.run("bramble status 2>&1").text();
+        assert!(status.contains("Nothing is wrong") && !status.contains("critical"), "{status}");
+    }
+    site.ok("bramble k3s switch --yes; test -d /var/lib/bramble/member");
+    site.assert_serves_all();
+}
+
+#[test]
 fn system_switch_only_mentions_low_wear() {
     let Some(site) = Start::Sqlite.boot() else { return };
     site.prints("echo y | script -qec 'bramble k3s switch' /dev/null", &["--low-wear"]);

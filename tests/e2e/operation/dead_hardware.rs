@@ -24,6 +24,7 @@ fn system_slow_drained_server_recovers_without_its_majority() {
 #[test]
 fn system_move_to_a_dead_disk_is_given_up() {
     let Some(Interrupted { site, .. }) = interrupt(&MOVE_WITHOUT_STORE) else { return };
+    site.refuses("bramble disk /var/lib/bramble --yes", 1, "has already moved to /mnt/ssd");
     site.ok("umount /mnt/ssd");
     site.refuses(RESTORE, 1, UNFINISHED);
     site.ok("bramble disk /var/lib/bramble --yes");

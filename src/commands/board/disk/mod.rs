@@ -13,6 +13,8 @@ mod place;
 mod plan;
 mod steps;
 
+use std::path::PathBuf;
+
 use bramble_core::backup::{Attachments, Ledger, Staging};
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
@@ -27,6 +29,7 @@ use super::machine::folder;
 use super::machine::store::Store;
 use super::model::backups::installed_destination;
 use super::model::description;
+use super::model::k3s::state::SWITCH;
 use super::model::lockout;
 use super::model::saved_states;
 use super::model::service::{Service, remount};
@@ -40,7 +43,7 @@ use crate::board::steps::restart::quorum_risk;
 use crate::board::steps::service::ServiceSteps as _;
 use crate::board::steps::store::{inspect_store, lock_store};
 use crate::terminal::{Plan, Result, failure};
-use plan::{DiskAction, Refusal};
+use plan::{DiskAction, Keep, Refusal};
 
 pub use arguments::DiskArgs;
 pub use place::StoreDir;
@@ -109,16 +112,24 @@ impl DiskArgs {
         println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
         let entry = Arguments { is_move: true, ..Arguments::public(self.command()) };
         let was_moving = Arguments::read(Kind::Disk.name()).as_ref() == Some(&entry);
-        let decide = |present: &Store| self.decide(present, &disk, was_moving);
+        let has_arrived = disk.intact().is_some()
+            && unfinished_move(&service.config.dirs()).is_some_and(|target| place.is(&target));
+        let keep = self.keep.or(has_arrived.then_some(Keep::Disk));
+        let decide = |present: &Store| match self.decide(present, &disk, keep, was_moving)? {
+            DiskAction::AwaitRestore if has_left(board) => Ok(DiskAction::Relocate),
+            step => Ok(step),
+        };
         let step = decide(&present)?;
         operation.amend(Arguments { is_move: step == DiskAction::Move, ..entry });
         let card = match step {
             DiskAction::Adopt | DiskAction::AdoptInstead => {
                 let dirs = DataDir::at(&place.found);
-                self.check_is_not_outdated(&disk, &dirs)?;
+                if keep.is_none() {
+                    self.check_is_not_outdated(service, &disk, &dirs)?;
+                }
                 Some(plan_card(board, &dirs, &disk)?)
             }
-            DiskAction::Move | DiskAction::AwaitRestore => None,
+            DiskAction::Move | DiskAction::AwaitRestore | DiskAction::Relocate => None,
         };
         let mut plan =
             Plan { risks: risks(service, &place, step), ..Plan::new(headline(step, &place)) };
@@ -143,8 +154,8 @@ impl DiskArgs {
         switch(service, &place, step, &disk, &decide, &run)?;
         let is_serving = match step {
             DiskAction::Move => service.start().map(|()| true)?,
-            DiskAction::Adopt | DiskAction::AdoptInstead => start(service, &disk)?,
-            DiskAction::AwaitRestore => start(service, &Store::Missing)?,
+            DiskAction::Adopt | DiskAction::AdoptInstead => start(board, &disk)?,
+            DiskAction::AwaitRestore | DiskAction::Relocate => start(board, &Store::Missing)?,
         };
         if is_serving {
             println_escaped!("bramble.service serves the store in {}.", place.dir.display());
@@ -159,15 +170,18 @@ impl DiskArgs {
         Ok(())
     }
 
-    /// Fails if backups may reach beyond the `store` to adopt, which is in `dirs`, unless the owner has
-    /// chosen that store.
-    fn check_is_not_outdated(&self, store: &Store, dirs: &DataDir) -> Result<()> {
+    /// Fails if backups may reach beyond the `store` to adopt, which is in `dirs`.
+    fn check_is_not_outdated(
+        &self,
+        service: &Service,
+        store: &Store,
+        dirs: &DataDir,
+    ) -> Result<()> {
         // A member gets the rest from its cluster.
         let Some(store) = store.intact().filter(|store| store.is_alone()) else { return Ok(()) };
-        if self.keep.is_some() {
-            return Ok(());
-        }
-        let mut others = saved_states::backups_on_disks(&|_| true)?;
+        // The present store has no contents, but a power cut may have raised its revision.
+        let present = Ledger::load(&service.config.dirs().member);
+        let mut others = saved_states::backups_on_disks(&|file| !present.has(file))?;
         if let Some(last) = Ledger::load(&dirs.member).last {
             others.extend(saved_states::backups_moved_after(&last.name, &others));
         }
@@ -179,9 +193,15 @@ impl DiskArgs {
         )
     }
 
-    fn decide(&self, present: &Store, disk: &Store, was_moving: bool) -> Result<DiskAction> {
+    fn decide(
+        &self,
+        present: &Store,
+        disk: &Store,
+        keep: Option<Keep>,
+        was_moving: bool,
+    ) -> Result<DiskAction> {
         let command = self.command();
-        plan::decide(present, disk, self.keep, was_moving).map_err(|refusal| match refusal {
+        plan::decide(present, disk, keep, was_moving).map_err(|refusal| match refusal {
             Refusal::BothHoldData => failure("both stores have been used").remedy(format!(
                 "Choose one, and the other is moved aside: `{command} --keep disk` or `{command} --keep present`"
             )),
@@ -235,7 +255,14 @@ fn switch(
 fn stay(board: &Board, place: &StoreDir, operation: &Operation) -> Result<()> {
     let service = board.service()?;
     let dirs = service.config.dirs();
-    if !dirs.member.exists() && dirs.moved_link().is_symlink() {
+    if let Some(target) = unfinished_move(&dirs) {
+        if lock_store(&target, None).is_ok_and(|(store, _)| store.intact().is_some()) {
+            let finish = format!("sudo bramble disk {}", shell_word(&target));
+            return Err(failure(format!("the store has already moved to {}", target.display()))
+                .remedy(format!(
+                    "Finish that move with `{finish}`, and then repeat this command"
+                )));
+        }
         let plan = Plan {
             risks: vec!["the service gives up the store on the other disk".into()],
             ..Plan::default()
@@ -245,7 +272,7 @@ fn stay(board: &Board, place: &StoreDir, operation: &Operation) -> Result<()> {
             println_escaped!(
                 "The move has kept the old store in a directory named *.old-N, which `restore` accepts like a backup."
             );
-            start(service, &Store::Missing)?;
+            start(board, &Store::Missing)?;
         }
         return Ok(());
     }
@@ -268,9 +295,14 @@ fn stay(board: &Board, place: &StoreDir, operation: &Operation) -> Result<()> {
     if !service.found.is_running() {
         // A failing service would otherwise wait for its next attempt.
         service.stop()?;
-        start(service, &inspect_store(&service.config)?)?;
+        start(board, &inspect_store(&service.config)?)?;
     }
     Ok(())
+}
+
+/// The directory to which an interrupted move has taken the store in `dirs`.
+fn unfinished_move(dirs: &DataDir) -> Option<PathBuf> {
+    if dirs.member.exists() { None } else { dirs.moved_link().read_link().ok() }
 }
 
 /// An adopted store has its description beside it.
@@ -314,7 +346,7 @@ fn headline(step: DiskAction, place: &StoreDir) -> String {
     let action = match step {
         DiskAction::Move => "Moving the present store to",
         DiskAction::Adopt | DiskAction::AdoptInstead => "Adopting the store in",
-        DiskAction::AwaitRestore => "Changing the data directory to",
+        DiskAction::AwaitRestore | DiskAction::Relocate => "Changing the data directory to",
     };
     format!(
         "{action} {}. The service stops meanwhile, and no store is deleted.",
@@ -333,9 +365,16 @@ fn risks(service: &Service, place: &StoreDir, step: DiskAction) -> Vec<String> {
     risks.into_iter().flatten().collect()
 }
 
+/// Whether the service is turned off, and k3s has a datastore of its own, as after `k3s leave`.
+fn has_left(board: &Board) -> bool {
+    let (Ok(service), Ok(k3s)) = (board.service(), board.k3s()) else { return false };
+    service.found.is_disabled() && k3s.datastore(service).is_own()
+}
+
 /// Starts the service on `store`, or prints the step that must come first. Returns whether it
 /// serves.
-fn start(service: &Service, store: &Store) -> Result<bool> {
+fn start(board: &Board, store: &Store) -> Result<bool> {
+    let service = board.service()?;
     let is_clustered = service.config.initial_cluster.len() > 1;
     match store {
         Store::Intact(store) if !store.is_alone() && !is_clustered && service.boards.is_none() => {
@@ -344,6 +383,9 @@ fn start(service: &Service, store: &Store) -> Result<bool> {
             );
         }
         Store::Intact(_) => return service.start().map(|()| true),
+        Store::Missing if has_left(board) => println_escaped!(
+            "The service stays off, because k3s has a datastore of its own. To use Bramble again: {SWITCH}"
+        ),
         _ if is_clustered => println_lossy!("Next: sudo bramble cluster rejoin"),
         _ => println_lossy!("Next: sudo bramble restore"),
     }

@@ -36,6 +36,8 @@ pub enum DiskAction {
     AdoptInstead,
     /// There is no store, and the service waits for a restore.
     AwaitRestore,
+    /// There is no store, because k3s has left. The service stays off.
+    Relocate,
 }
 
 /// Why nothing changes.
@@ -208,7 +210,7 @@ mod tests {
             let given_up = match decide(&store(present), &store(disk), None, false) {
                 Ok(DiskAction::Move) if present != disk => vec![disk],
                 Ok(DiskAction::Adopt | DiskAction::AdoptInstead) => vec![present],
-                Ok(DiskAction::AwaitRestore) => vec![present, disk],
+                Ok(DiskAction::AwaitRestore | DiskAction::Relocate) => vec![present, disk],
                 Ok(DiskAction::Move) | Err(_) => vec![],
             };
             assert!(

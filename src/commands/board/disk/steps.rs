@@ -42,6 +42,10 @@ pub fn fill(
             copy(from, &to, present)?;
         }
         DiskAction::AwaitRestore => store::block_empty_start(&to.root)?,
+        DiskAction::Relocate => {
+            store::allow_empty_start(&to.root)?;
+            folder::remove_tree(&to.staging())?;
+        }
         // The marker makes the next start skip past the recorded revision.
         DiskAction::AdoptInstead if disk.intact().is_some_and(|store| store.is_alone()) => {
             if let Some(store) = present.intact() {

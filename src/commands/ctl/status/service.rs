@@ -65,7 +65,7 @@ fn describe_unit(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
         "bad-setting" | "error" => failing("its unit file is invalid", "systemctl status bramble"),
         // A failing service also ends in this state if the server exits while it is being turned
         // off.
-        _ if unit.state == UnitState::Failed && is_disabled(unit) => describe_stop(unit, miss),
+        _ if unit.state == UnitState::Failed && unit.is_disabled() => describe_stop(unit, miss),
         _ if matches!(unit.state, UnitState::Restarting | UnitState::Failed) => {
             describe_failure(unit)
         }
@@ -88,7 +88,7 @@ fn describe_stop(unit: &Unit, miss: &Miss) -> Finding {
             "bramble.service is stopped, and another server has its port, such as k3s's embedded etcd.",
             "sudo bramble k3s status",
         ),
-        (None, _) if is_disabled(unit) && Path::new(CLUSTER_DROP_IN).exists() => {
+        (None, _) if unit.is_disabled() && Path::new(CLUSTER_DROP_IN).exists() => {
             let message = "bramble.service is turned off. If this board was removed from its cluster, only `bramble cluster add` brings \
                            it back. Otherwise, run `sudo systemctl enable --now bramble`.";
             Finding::new(FindingId::ServiceStopped, message)
@@ -178,10 +178,6 @@ fn describe_start(unit: &Unit) -> Finding {
         }
     };
     starting(&format!("{phase}{restarts}."), "sudo journalctl -u bramble -f")
-}
-
-fn is_disabled(unit: &Unit) -> bool {
-    unit.property("UnitFileState") == "disabled"
 }
 
 /// The cause that the server has reported before its exit.

@@ -91,6 +91,7 @@ show)
         "$(directive Environment | tr '\n' ' ')"
     printf 'MainPID=%s\nExecStart={ path=/run/bin/bramble ; argv[]=/run/bin/bramble }\n' "$(cat $state/pid 2>/dev/null || echo 0)"
     printf 'LoadState=loaded\nSubState=%s\n' "$(sub_state)"
+    [ ! -e $state/disabled ] || echo UnitFileState=disabled
     directive EnvironmentFile | sed 's/.*/EnvironmentFiles=& (ignore_errors=yes)/'
     ;;
 daemon-reload) echo EnvironmentFile=-/etc/default/bramble | cat - /etc/systemd/system/bramble.service.d/*.conf \

@@ -170,6 +170,11 @@ impl Unit {
         Ok(last.into_iter().filter(|(_, value)| !value.is_empty()).collect())
     }
 
+    /// Whether the unit does not start at boot, as after [`turn_off`].
+    pub fn is_disabled(&self) -> bool {
+        self.property("UnitFileState") == "disabled"
+    }
+
     /// The value of one of [`PROPERTIES`], or an empty string.
     pub fn property(&self, name: &str) -> &str {
         values(&self.properties, name).pop().unwrap_or_default()
