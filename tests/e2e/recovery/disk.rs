@@ -76,6 +76,25 @@ fn system_new_card_names_its_backups_after_other_settings() {
         board.ok(&format!("bramble {command}"));
         board.prints("bramble status -w json", &["sudo bramble restore /mnt/usb/other"]);
     }
+    board.prints(
+        "bramble backup /mnt/usb/other; bramble status -w json",
+        &["destination has backups"],
+    );
+    let status = board.ok("bramble restore --yes >/dev/null; bramble status -w json");
+    assert!(!status.contains("The store is empty"), "{status}");
+}
+
+#[test]
+fn system_backup_of_a_new_cards_empty_store_hides_no_other() {
+    let Some(board) = Board::boot() else { return };
+    board.ok(
+        "new-disk /mnt/ssd; bramble put a 1; bramble backup /mnt/usb; bramble disk /mnt/ssd --yes",
+    );
+    board.reinstall();
+    board.ok("bramble put b 1; bramble put b 2; bramble del b; bramble backup /mnt/usb/other");
+    board.prints("bramble status -w json", &["sudo bramble disk /mnt/ssd"]);
+    board.ok("bramble disk /mnt/ssd --yes");
+    assert_eq!(board.keys(), "a");
 }
 
 #[test]

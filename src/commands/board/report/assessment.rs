@@ -1,6 +1,6 @@
 //! Inspects this board's k3s and its volumes, and gathers the findings about them.
 
-use bramble_core::backup::Destination;
+use bramble_core::backup::{BackupFile, Ledger};
 use bramble_core::escape::shell_word;
 use bramble_core::finding::{Finding, FindingId};
 use bramble_core::server::K3sReport;
@@ -8,7 +8,7 @@ use bramble_core::server::K3sReport;
 use crate::board::machine::{access, disks};
 use crate::board::model::backups::installed_destination;
 use crate::board::model::board::Board;
-use crate::board::model::k3s::facts::{K3sFacts, StoreKind};
+use crate::board::model::k3s::facts::{K3sFacts, StoreKind, has_keys};
 use crate::board::model::k3s::handover::{Handover, UNFINISHED};
 use crate::board::model::k3s::installation::{Installation, Role};
 use crate::board::model::k3s::node::{self, NodeRole};
@@ -141,15 +141,22 @@ fn withheld_settings(facts: &K3sFacts, k3s: &Installation, service: &Service) ->
 /// A new card that has a disk with its predecessor's store or backups.
 fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
     let service = board.service().ok()?;
-    if !facts.is_serving || facts.store.kind != StoreKind::Empty {
+    // That kind looks only at Kubernetes's keys.
+    if !facts.is_serving || facts.store.kind != StoreKind::Empty || has_keys(service).ok()? {
         return None;
     }
-    // A plain `restore` finds the backups of a destination that the owner has named.
-    let may_have_backups = |place: Destination| !place.backups().is_ok_and(|all| all.is_empty());
+    // A power cut raises the revision of an empty store, which then takes a backup.
+    let ledger = Ledger::load(&service.config.dirs().member);
+    let is_foreign = |file: &BackupFile| !ledger.has(file);
+    // A plain `restore` finds the backups of a destination that the owner has named. The server
+    // reports one that cannot be read.
     if !service.has_default_backups()
-        && installed_destination(service).is_some_and(may_have_backups)
+        && let Some(destination) = installed_destination(service)
+        && let Some(last) =
+            destination.backups().ok()?.into_iter().filter(is_foreign).max_by_key(|file| file.time)
     {
-        return None;
+        let message = advise_restore("its destination", &last.member);
+        return Some(state::finding(FindingId::K3sAdvice, &message, RESTORE));
     }
     if let Some(dir) = k3s_copy::only_saved_state(board) {
         let message = "The store is empty, but k3s's server/db has a backup of a cluster. If this is a new card, restore it.";
@@ -161,23 +168,29 @@ fn unrestored_backup(facts: &K3sFacts, board: &Board) -> Option<Finding> {
     let (place, error) = match disks::with_stores(&service.config.data_dir).ok()?.pop_first() {
         Some((point, searched)) => (Place::Store(point), searched.err()),
         None => {
-            let found = saved_states::furthest(saved_states::backups_on_disks(&|_| true).ok()?)?;
-            (found.place.or_whole_disk(), found.revision.err())
+            let found = saved_states::furthest(saved_states::backups_on_disks(&is_foreign).ok()?)?;
+            // This store's own backups on that disk would pass for the later ones.
+            let place =
+                if ledger.last.is_some() { found.place } else { found.place.or_whole_disk() };
+            (place, found.revision.err())
         }
     };
     let message = match (&place, error) {
         (_, Some(why)) => format!(
             "The store is empty, and a disk that may have its data cannot be read: {why}. If this is a new card, correct that first."
         ),
-        (Place::Backups { last: Some(last), .. }, None) => format!(
-            "The store is empty, but a disk has backups of {}. If this is a single board's new card, restore them. In a \
-             cluster, run `bramble cluster replace` instead.",
-            last.member
-        ),
+        (Place::Backups { last: Some(last), .. }, None) => advise_restore("a disk", &last.member),
         _ => "The store is empty, but a disk has one. If this is a new card, adopt that store."
             .into(),
     };
     Some(state::finding(FindingId::K3sAdvice, message, &place.command()))
+}
+
+fn advise_restore(place: &str, member: &str) -> String {
+    format!(
+        "The store is empty, but {place} has backups of {member}. If this is a single board's new card, restore them. In a cluster, \
+         run `bramble cluster replace` instead."
+    )
 }
 
 fn unreadable(error: &CommandError) -> K3sReport {

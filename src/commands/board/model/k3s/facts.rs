@@ -337,17 +337,33 @@ pub fn prefix_request(prefix: &str, options: RangeRequest) -> RangeRequest {
 }
 
 fn list(service: &Service, prefix: &str, options: RangeRequest) -> Result<RangeResponse, String> {
+    range(service, &prefix_request(prefix, options))
+}
+
+fn range(service: &Service, request: &RangeRequest) -> Result<RangeResponse, String> {
     // While the service is down, k3s's embedded etcd may have its port.
     if !service.is_running() {
         return Err("bramble.service is not running".into());
     }
     let mut client = probe::connect(&service.local_target().url, &service.tls)?;
-    client.call_blocking(&prefix_request(prefix, options), REQUEST_TIMEOUT).map_err(describe)
+    client.call_blocking(request, REQUEST_TIMEOUT).map_err(describe)
 }
 
 /// The number of keys with `prefix` in the running service's store.
 pub fn count(service: &Service, prefix: &str) -> Result<i64, String> {
     Ok(list(service, prefix, RangeRequest { count_only: true, ..RangeRequest::default() })?.count)
+}
+
+/// Whether the running service's store has any key.
+pub fn has_keys(service: &Service) -> Result<bool, String> {
+    let request = RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        count_only: true,
+        serializable: true,
+        ..RangeRequest::default()
+    };
+    Ok(range(service, &request)?.count > 0)
 }
 
 #[cfg(test)]
