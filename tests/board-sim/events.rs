@@ -65,11 +65,14 @@ impl World {
     /// Leads the board to a healthy Bramble that serves every object.
     pub fn finish(&mut self) {
         self.follow_advice();
-        if !self.is_on_bramble() {
-            self.obey("bramble k3s switch");
-            self.follow_advice();
-            assert!(self.is_on_bramble(), "k3s cannot return to Bramble");
+        // The first attempt may only lead to the end of an earlier command.
+        for _ in 0..2 {
+            if !self.is_on_bramble() {
+                self.obey("bramble k3s switch");
+                self.follow_advice();
+            }
         }
+        assert!(self.is_on_bramble(), "k3s cannot return to Bramble");
     }
 
     fn is_on_bramble(&self) -> bool {

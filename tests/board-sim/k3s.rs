@@ -25,7 +25,7 @@ pub const UNIT: &str = "/etc/systemd/system/k3s.service";
 const PROGRAM: &str = "/usr/local/bin/k3s";
 const SOCKET: &str = "/run/k3s.sock";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
-const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+pub const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 const CA: &str = "/var/lib/rancher/k3s/server/tls/server-ca.crt";
 const DATABASE: &str = "/var/lib/rancher/k3s/server/db/state.db";
 const OBJECTS: &str = "/registry/configmaps/shop/";
@@ -188,7 +188,7 @@ fn write_token(ca: &str, password: &str) {
 }
 
 /// Replaces a file durably, so that a power cut does not test the model instead of Bramble.
-fn write(path: &str, text: &str) {
+pub fn write(path: &str, text: &str) {
     if fs::read_to_string(path).is_ok_and(|old| old == text) {
         return;
     }

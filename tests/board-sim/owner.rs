@@ -57,25 +57,61 @@ impl World {
 
     /// Runs a printed line, and then what its output asks for.
     pub fn obey(&mut self, line: &str) {
+        let mut line = line.to_owned();
+        for _ in 0..MAX_COMMANDS {
+            match self.obey_once(&line) {
+                Some(next) if next != line => line = next,
+                _ => return,
+            }
+        }
+        panic!("the errors lead in a circle");
+    }
+
+    /// Returns the command that a failure names instead.
+    fn obey_once(&mut self, line: &str) -> Option<String> {
         let asks = ["backup", "restore", "disk", "k3s switch", "k3s leave"]
             .iter()
             .any(|command| line.starts_with(&format!("bramble {command}")));
-        let outcome = self.run(&if asks { format!("{line} --yes") } else { line.into() }, None);
+        let confirmed = if asks { format!("{line} --yes") } else { line.into() };
+        let mut outcome = self.run(&confirmed, None);
+        if !outcome.is_success() && outcome.text.contains("run `sudo systemctl start bramble`") {
+            self.succeed("systemctl start bramble");
+            outcome = self.run(&confirmed, None);
+        }
         if outcome.text.contains("get.k3s.io") && !Path::new(k3s::UNIT).exists() {
             println!("(the owner installs k3s)");
             k3s::install(self.machine.systemd());
-        } else if let Some(next) = self.named_command(&outcome).filter(|next| next != line) {
-            self.obey(&next);
+            return None;
         }
+        self.named_command(line, &outcome)
     }
 
-    /// The command that a failure names instead.
-    fn named_command(&self, outcome: &Outcome) -> Option<String> {
+    /// Does what a rewind across a rotation of k3s's token asks for, if no backup has the old one.
+    pub fn put_token_back(&mut self) {
+        let token = std::fs::read_to_string(k3s::TOKEN).unwrap_or_default();
+        assert_ne!(token, self.model.snapshot_token, "the restore asks for a token that is there");
+        println!("(the owner puts the snapshot's token back)");
+        k3s::write(k3s::TOKEN, &self.model.snapshot_token);
+        self.run("systemctl restart --no-block k3s", None);
+    }
+
+    /// The command that the failure of `line` names instead.
+    fn named_command(&self, line: &str, outcome: &Outcome) -> Option<String> {
         if outcome.is_success() {
             return None;
         }
         if let Some(line) = newest_choice(outcome) {
             return Some(line);
+        }
+        let has_no_backup = ["has no usable scheduled backup", "does not exist: mount its disk"]
+            .iter()
+            .any(|cause| outcome.text.contains(cause));
+        if has_no_backup
+            && line.starts_with("bramble restore")
+            && self.cluster().is_some_and(|cluster| !cluster.is_on_bramble)
+        {
+            // The status offers this too, and only the owner knows that the store had nothing.
+            return Some("bramble k3s switch --fresh".into());
         }
         if let Some((_, dirs)) = outcome.text.split_once("in two directories: ") {
             return Some(format!("bramble restore {}", dirs.split_once(' ')?.0));

@@ -33,6 +33,8 @@ pub struct Model {
     pub saved: Objects,
     /// The objects in [`SNAPSHOT`], if it exists.
     pub snapshot: Option<Objects>,
+    /// k3s's token at the time of that snapshot, which does not carry it.
+    pub snapshot_token: String,
     /// The objects that the last test restore from the USB disk recovered.
     pub rehearsed: Option<Objects>,
     /// The owner's files, each with a text that it must contain.
@@ -172,14 +174,16 @@ impl World {
             println!("(exit code {code})");
         }
         assert!(!outcome.text.contains("panicked"), "the command has panicked");
+        let is_snapshot = line.starts_with(&format!("bramble restore {SNAPSHOT}"));
         // A rerun must keep what the restored store has acknowledged since.
-        let is_rewind = line.starts_with(&format!("bramble restore {SNAPSHOT}"))
-            && !outcome.text.contains("has already restored the store");
+        let is_rewind = is_snapshot && !outcome.text.contains("has already restored the store");
         if is_rewind && !outcome.text.contains("Nothing was changed") {
             self.give_up_objects_after_snapshot();
         }
         if outcome.is_success() {
             self.check_effect(line, is_rewind);
+        } else if is_snapshot && outcome.text.contains("Copy the token to") {
+            self.put_token_back();
         }
         outcome
     }
@@ -219,6 +223,7 @@ impl World {
             }
             ["bramble", "snapshot", "save", ..] => {
                 self.model.snapshot = Some(cluster.expect("k3s runs").objects);
+                self.model.snapshot_token = fs::read_to_string(k3s::TOKEN).unwrap();
             }
             _ if is_rewind && is_on_bramble == Some(true) => {
                 assert_eq!(cluster.map(|cluster| cluster.objects), self.model.snapshot);
@@ -261,7 +266,9 @@ impl World {
         let is_healthy = outcome.is_success();
         if is_healthy && has_cluster {
             return Status { findings: Vec::new() };
-        } else if is_healthy {
+        } else if !has_cluster
+            && (is_healthy || self.machine.systemd().service("bramble").is_serving())
+        {
             outcome = ask("bramble status -w json");
         }
         let mut values = serde_json::Deserializer::from_str(&outcome.text).into_iter::<Status>();
