@@ -37,14 +37,14 @@ test-install: ## Test install.sh against a server on loopback; needs dpkg, pytho
 	tests/install/run.sh
 
 # Each stage is a target that also runs alone. With CI set, a check that lacks a prerequisite fails.
-ALL_STAGES = dist source boards host package system lab new-card switch manual kube suites podman
+ALL_STAGES = dist boards host package system lab new-card switch manual kube suites
 release-check $(addprefix release-check-,$(ALL_STAGES)): export CI = true
 
-STAGES = $(if $(SINCE),$$(tests/release/select.sh '$(SINCE)' $(ALL_STAGES)),$(ALL_STAGES))
-release-check: release-prerequisites ## Build a release, and run the checks that are too long for CI; needs root. SINCE=COMMIT or STAGES= selects some
-	@stages="$(STAGES)" && MAKE="$(MAKE)" exec tests/release/run.sh $$stages
+STAGES = $(ALL_STAGES)
+release-check: release-prerequisites ## Build a release, and run the checks that are too long for CI; needs root. STAGES= selects some
+	@MAKE="$(MAKE)" exec tests/release/run.sh $(STAGES)
 
-test-release: ## Test the selection and the scheduling of those stages
+test-release: ## Test the scheduling of those stages
 	tests/release/test.sh $(ALL_STAGES)
 
 # The builds that tests/release/run.sh makes once for all stages.
@@ -62,7 +62,6 @@ release-prerequisites:
 	@test -z "$(AT)" || { echo "make release-check builds its own binaries: remove AT"; exit 1; }
 
 release-check-dist: release-prerequisites test-install dist
-release-check-source: release-prerequisites soak-clients soak-guards
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
 release-check-host: release-prerequisites dist dist-test
@@ -72,16 +71,16 @@ release-check-system: release-prerequisites dist test-system-slow
 	$(MAKE) test-costs test-kubeadm AT=$(STATIC) VOLUMES_SCENARIO=provisioner
 release-check-lab release-check-new-card: release-check-%: release-prerequisites dist
 	$(MAKE) soak-$* AT=$(STATIC) LAB_DIR=$(TARGET_DIR)/lab/$*
+# These scenarios run pages of the manual.
+MANUAL_SCENARIOS = manual quick-start checklist
 # `etcd` begins with `from-etcd`, and CI runs `servers-etcd37`, which needs no Kubernetes.
-release-check-switch: export EXCEPT = from-etcd servers-etcd37
-# This stage is the part of `switch` that runs pages of the manual, and `bramble undo`.
-release-check-manual: SCENARIOS = manual undo undo-kills quick-start checklist
+release-check-switch: export EXCEPT = from-etcd servers-etcd37 $(MANUAL_SCENARIOS) $(KILL_SCENARIOS)
+release-check-manual: SCENARIOS = $(MANUAL_SCENARIOS)
 release-check-switch release-check-manual: release-prerequisites soak-switch
+release-check-kube: SKIP = $(UNDO_ROUNDS)
 release-check-kube: release-prerequisites soak-kube
 release-check-suites: release-prerequisites dist
-	$(MAKE) --keep-going $(addprefix short-,$(SHORT_SUITES)) soak-health soak-tls soak-registry AT=$(STATIC)
-release-check-podman: release-prerequisites dist soak-cross
-	$(MAKE) soak-podman AT=$(STATIC)
+	$(MAKE) --keep-going $(addprefix short-,$(SHORT_SUITES)) $(addprefix soak-,$(SMALL_SUITES)) AT=$(STATIC)
 
 test-dist: dist-test package-test ## Test the output of `make dist` under qemu and, as root, under systemd
 

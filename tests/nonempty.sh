@@ -13,6 +13,8 @@ output=$(mktemp)
 trap 'rm -f "$output"' EXIT
 "$@" | tee "$output"
 
+# The caller has left tests out on purpose, and they may be all that a filter selects.
+[ -z "${SKIP:-}" ] || exit 0
 grep -aq 'test result: ok\. [1-9]' "$output" || fail "no test has run in: $*"
 names=$(LC_ALL=C sed -n '/ \.\.\. ignored/d; s/.*test \([^ ]*\) \(- should panic \)\?\.\.\. .*/\1/p' "$output")
 while (($#)) && [ "$1" != -- ]; do

@@ -84,15 +84,29 @@ test-manual: SCENARIOS = manual
 test-manual: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Run the code blocks of the README and the manual's first pages; needs root
 	$(SWITCH_SUITE)
 
-# Long suites, by their gate. `make release-check` runs these whole,
-RELEASE_SUITES := clients guards lab new-card switch kube health tls registry cross podman
-# makes a short run of these, with the settings below,
-SHORT_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup ageing volumes board-sim
-# and runs some scenarios of these.
-PARTLY_GATED_SUITES := kubeadm board
-SUITES := $(RELEASE_SUITES) $(SHORT_SUITES) $(PARTLY_GATED_SUITES)
-LIST_SUITES = printf '%s\n' "SUITE is one of:" "  whole in release-check: $(RELEASE_SUITES)" \
-	"  shortened in release-check: $(SHORT_SUITES) $(PARTLY_GATED_SUITES)"
+# Long suites, by their gate. `make release-check` has a stage for each of these,
+STAGED_SUITES := lab new-card switch kube kubeadm board
+# runs these whole in its stage `suites`,
+SMALL_SUITES := clients health tls registry podman
+# and makes a short run of these there, with the settings below.
+SHORT_SUITES := hostile limits kube-load migrate setup
+# `make scheduled-check` makes a short run of these. `make test` and CI have their first seeds.
+SEEDED_SUITES := sim diff crash crash-disk power-cut linear chaos ageing volumes board-sim
+SUITES := $(STAGED_SUITES) $(SMALL_SUITES) $(SHORT_SUITES) $(SEEDED_SUITES) guards cross
+LIST_SUITES = echo "SUITE is one of: $(sort $(SUITES))"
+
+# These repeat a command with a kill at each of its steps.
+KILL_SCENARIOS = kill-etcd kill-rollback-sqlite kill-rollback-etcd undo-kills
+KILL_POINTS = e2e::operation::soak_
+UNDO_ROUNDS = undo::rounds::
+scheduled-check: export CI = true
+scheduled-check: static ## Run the mutation guards, more seeds, and the kills at each step; needs root
+	$(MAKE) --keep-going soak-guards $(addprefix short-,$(SEEDED_SUITES)) kill-points undo-rounds soak-switch \
+		SCENARIOS="$(KILL_SCENARIOS)" AT=$(STATIC)
+kill-points: toolchain oracle
+	$(SOAK) $(KILL_POINTS)
+undo-rounds: toolchain oracle oracle-kube
+	$(KUBE_SUITE) compat::kubernetes::$(UNDO_ROUNDS)
 
 short-sim: SHORT = SEEDS=300 SIM_PROFILE=test
 short-diff: SHORT = N=10000
@@ -108,7 +122,7 @@ short-setup: SHORT = KILL_POINTS=
 short-ageing: SHORT = N=500000
 short-board-sim: SHORT = SEEDS=50 KILLS=power
 short-volumes: SHORT = N=5
-$(addprefix short-,$(SHORT_SUITES)): short-%:
+$(addprefix short-,$(SHORT_SUITES) $(SEEDED_SUITES)): short-%:
 	$(MAKE) --no-print-directory soak-$* $(SHORT)
 
 # SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length. SKIP leaves out the tests with those words in their names.
@@ -145,7 +159,7 @@ SWITCH_JOBS ?= 3
 export LOG_DIR = $(TARGET_DIR)/logs
 KUBE_SUITE = JOBS=$(KUBE_JOBS) SEED=$(SEED) $(TEST) --config 'target."cfg(unix)".runner = "tests/compat/kubernetes/run.sh"' --test tests -- --ignored
 soak-kube: toolchain oracle oracle-kube kube-stall
-	$(KUBE_SUITE) compat::kubernetes:: --skip switch:: --skip bad_card::
+	$(KUBE_SUITE) compat::kubernetes:: --skip switch:: --skip bad_card:: $(SKIP_FLAGS)
 kube-stall: toolchain oracle oracle-kube
 	$(KUBE_SUITE) compat::kubernetes::bad_card::
 soak-kube-load: $(if $(AT),,static) oracle
@@ -157,7 +171,6 @@ soak-clients: toolchain
 	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
 soak-migrate: toolchain oracle oracle-sources $(if $(KUBE_BIN),,oracle-kube)
 	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving:: bloated::) compat::kubernetes::switch::
-KILL_POINTS = e2e::operation::soak_
 soak-setup: toolchain oracle
 	$(SOAK) e2e::cluster::setup:: $(KILL_POINTS)
 soak-volumes: toolchain oracle
@@ -217,9 +230,9 @@ fuzz: toolchain ## Fuzz one parser: TARGET=http2 SECONDS=60
 		-dict=$(CORPUS).words -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 \
 		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/robustness/fuzz/corpus/$(TARGET)
 
-bless: toolchain ## Rewrite the protobuf code, the golden scripts' expected output, docs/flags.md and the man page's options; review the diff
+bless: toolchain ## Rewrite the protobuf code, the golden scripts' expected output, the two references in docs and the man page's options; review the diff
 	BLESS=1 $(PROTOBUF_TEST)
-	BLESS=1 $(UNIT_TEST) -- config::tests::reference::
+	BLESS=1 $(UNIT_TEST) -- tests::reference::
 	BLESS=1 $(TEST) --test tests -- golden::
 
 screenshots: toolchain ## Update the status page's screenshots in docs/img; needs Chromium
@@ -238,4 +251,4 @@ oracle-sources: toolchain-go
 debian:
 	package/debian.sh
 
-.PHONY: $(addprefix soak-,$(SUITES)) $(addprefix short-,$(SHORT_SUITES))
+.PHONY: $(addprefix soak-,$(SUITES)) $(addprefix short-,$(SHORT_SUITES) $(SEEDED_SUITES))

@@ -6,7 +6,7 @@
 #
 # For the kill-* scenarios, the package's binary must be linked dynamically, so that a preloaded library can kill it at each step.
 # For those that lose cards, RELEASED_DEB names the last release's package, and WEED the program of SeaweedFS.
-# ETCD_BIN names the directory of etcd, etcd35, etcd36, etcdctl, etcdutl and kine, and KUBE_BIN that of Kubernetes's programs.
+# ETCD_BIN names the directory of etcd, etcd36, etcdctl, etcdutl and kine, and KUBE_BIN that of Kubernetes's programs.
 #
 # The stand-in for k3s runs kine or etcd where k3s would, and kube-apiserver. The scenarios:
 # - `quick-start`: The script of the GitHub workflow for real k3s: the installer, the switch, backups, an undone deletion and
@@ -22,10 +22,10 @@
 # - `fresh`, `bloated`, `refusals`: No k3s yet; a history above the quota; other datastores and roles, overriding settings, and full
 #   disks.
 # - `rollback-sqlite`, `rollback-etcd`: k3s exits on Bramble, or accepts writes without becoming ready.
-# - `kill-*`: A kill at each sync, rename, removal and change of a service, also during a rollback. Before half of the reruns, k3s
-#   starts and writes. These run without kube-apiserver.
-# - `servers-etcd35`, `servers-etcd36`: Three servers with 100 MB go to Bramble and back while a client writes, with the checks of
-#   `etcd`. `etcdutl` stands in for k3s's restore.
+# - `kill-*`: A kill at each sync, rename, removal and change of a service, in a switch from etcd or during a rollback. Before half of
+#   the reruns, k3s starts and writes. These run without kube-apiserver. The board simulator has the kills of a switch from SQLite.
+# - `servers-etcd36`: Three servers with 100 MB go to Bramble and back while a client writes, with the checks of `etcd`.
+#   `etcdutl` stands in for k3s's restore.
 # - `servers-etcd37`: The same way there and back, with little data and without kube-apiserver.
 # - `servers-failures`, `servers-power-cuts`, `servers-by-hand`, `servers-dead-board`: Refusals and each way back; all machines are
 #   killed as each step begins, which keeps unsynced writes; the routes without ssh and without one board. These run without
@@ -39,8 +39,8 @@ here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
 # Long scenarios come first, so that concurrent labs end at about the same time.
-all=(kill-sqlite manual rollback-sqlite rollback-etcd kill-etcd kill-rollback-sqlite kill-rollback-etcd
-    servers-etcd35 servers-etcd36 servers-power-cuts servers-failures sqlite etcd quick-start
+all=(manual rollback-sqlite rollback-etcd kill-etcd kill-rollback-sqlite kill-rollback-etcd
+    servers-etcd36 servers-power-cuts servers-failures sqlite etcd quick-start
     undo undo-kills servers-dead-board servers-by-hand checklist from-etcd servers-etcd37 refusals fresh bloated)
 losses=(encrypted-loss only-card card-with-bucket card-with-volumes rolled-back-card one-card-of-three all-cards)
 # shellcheck source=package/container.sh
@@ -96,7 +96,6 @@ for scenario in "${scenarios[@]}"; do
         [ -f "${RELEASED_DEB:-}" ] || fail "$scenario needs the last release's package: set RELEASED_DEB"
         [[ $scenario =~ ^(only-card|card-with-volumes|rolled-back-card)$ ]] || command -v "${WEED:-weed}" >/dev/null || fail "$scenario needs SeaweedFS: install it, or set WEED"
         ;;
-    servers-etcd35 | servers-power-cuts) oracles+=(etcd35) ;;
     servers-*) oracles+=(etcd36) ;;
     *) oracles+=(kine) ;;
     esac

@@ -7,8 +7,7 @@
 # alone beside that build. A failure stops only the stages that need its output, and nothing is retried. The run ends by printing
 # the logs, failed ones last, and then each result and time. A missing prerequisite is a failure.
 #
-# With SINCE=, uncommitted and untracked files count as changed. If no selected stage needs an ARM binary, target/dist may be left
-# with only the x86-64 packages, and the run says so.
+# If no selected stage needs an ARM binary, target/dist may be left with only the x86-64 packages, and the run says so.
 set -euo pipefail
 
 root=$(realpath "$(dirname "$0")/../..")
@@ -33,13 +32,11 @@ STEPS=(
     'kube      2 tests,oracles'
     'released  2 tests,oracles           last-package'
     'boards    2 arm'
-    'source    2 tests,oracles'
     'suites    3 native,tests,sources'
     'new-card  3 native,released'
     'package   2 native,oracles'
     'lab       2 native,released'
     'host      2 arm,tests,oracles'
-    'podman    2 native,tests,oracles'
     'dist      1 arm'
     # The counts of instructions and system calls need a quiet machine.
     'system    5 native,tests,oracles'
@@ -92,8 +89,6 @@ for stage; do
     want "$stage"
 done
 [ -z "${is_wanted[kube]:-}" ] || want stall
-# `manual` is a part of `switch`.
-[ -z "${is_wanted[switch]:-}" ] || unset 'is_wanted[manual]'
 echo "release stages: $*"
 
 mkdir -p "$log_prefix"

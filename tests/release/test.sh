@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the selection and the scheduling of release stages, with a scratch repository and a stand-in for make.
+# Tests the scheduling of release stages, with a stand-in for make.
 # Usage: test.sh STAGE..., with every stage that make knows.
 set -euo pipefail
 
@@ -12,51 +12,6 @@ fail() {
     echo "tests/release/test.sh: $*" >&2
     exit 1
 }
-
-check_table() {
-    local pattern names name
-    while read -r pattern names; do
-        [ -n "$(git -C "$here/../.." ls-files -- "$pattern")" ] || fail "the row $pattern of tests/release/paths matches no file"
-        [ -n "$names" ] || fail "the row $pattern names no stage"
-        [ "$names" != none ] || continue
-        for name in $names; do
-            [[ " ${stages[*]} " == *" $name "* ]] || fail "the row $pattern names $name, which is not a stage"
-        done
-    done < <(grep -v -e '^#' -e '^$' "$here/paths")
-}
-
-# selects STAGES COMMAND_LINE: the command changes a clean repository.
-selects() {
-    local selected
-    git reset --quiet --hard base
-    git clean --quiet -df
-    sh -ec "$2"
-    selected=$("$here/select.sh" base every stage 2>"$box/output")
-    [ "$selected" = "$1" ] || fail "after '$2', the stages should be '$1', not '$selected'"
-}
-
-check_selection() (
-    export GIT_CONFIG_GLOBAL=/dev/null
-    git init --quiet "$box/repository"
-    cd "$box/repository"
-    git config user.name test
-    git config user.email test@example.invalid
-    mkdir -p docs tests/board tests/kubeadm .ci
-    echo text | tee docs/space.md docs/kubeadm.md tests/board/run.sh tests/kubeadm/run.sh .ci/run >/dev/null
-    git add .
-    git commit --quiet --message=base
-    git tag base
-    selects '' true
-    selects '' 'echo more >>.ci/run'
-    selects dist 'echo more >>docs/space.md; git commit --quiet --all --message=fix'
-    selects 'dist system' 'echo more >>docs/kubeadm.md'
-    selects boards 'touch tests/board/untracked.sh'
-    selects 'boards system' 'git mv tests/board/run.sh tests/kubeadm/moved.sh'
-    selects 'every stage' 'touch unlisted'
-    grep -q 'unlisted selects: all' "$box/output" || fail "the selection should give its reason"
-    ! "$here/select.sh" missing 2>"$box/output" || fail "an unknown commit should be refused"
-    grep -q 'missing is not a commit' "$box/output" || fail "the refusal should name the commit"
-)
 
 # The stand-in for make records its target, and the targets that run beside it.
 cat >"$box/make" <<'END'
@@ -83,7 +38,7 @@ check_schedule() {
     local stage
     schedule "${stages[@]}" || fail "all stages should pass: $(cat "$box/output")"
     for stage in "${stages[@]}"; do
-        [[ $stage == manual || $(grep -c "^release-check-$stage:" "$box/trace") == 1 ]] || fail "$stage should run once"
+        [[ $(grep -c "^release-check-$stage:" "$box/trace") == 1 ]] || fail "$stage should run once"
     done
     ! grep -E '^(kube-stall|release-check-system):' "$box/trace" | grep -E ':.* release-.* release-|^kube-stall:.* release-' ||
         fail "the disk stall and the stage system should run alone"
@@ -113,9 +68,7 @@ check_interrupt() {
     [ -z "$(ls "$box/running")" ] || fail "an interrupt should end each step"
 }
 
-check_table
-check_selection
 check_schedule
 check_failure
 check_interrupt
-echo "ok: the selection and the schedule of the release stages"
+echo "ok: the schedule of the release stages"

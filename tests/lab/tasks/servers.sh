@@ -95,10 +95,6 @@ there_and_back() {
     changes_nothing on laptop "$LEAVE_ALL"
 }
 
-scenario_servers_etcd35() {
-    there_and_back etcd35 laptop
-}
-
 scenario_servers_etcd36() {
     there_and_back etcd36 pi3
 }
@@ -178,7 +174,7 @@ cut_at() {
 
 scenario_servers_power_cuts() {
     local title
-    set_up_servers etcd35 no-apiserver
+    set_up_servers etcd36 no-apiserver
     cut_at 'Stopping k3s' "$SWITCH_ALL" pi1
     on laptop 'rm -r bramble-cluster'
     for title in Converting Retiring Founding Joining 'Starting k3s' 'Taking a backup'; do

@@ -411,31 +411,7 @@ resume_services() {
     write_key
 }
 
-# Each command is killed at every step. After odd steps it is rerun at once, and after even ones k3s has written in between.
-# After every third step, the other command comes first.
-scenario_kill_sqlite() {
-    local step=0 is_done=
-    set_up_k3s sqlite no-apiserver
-    until [ "$is_done" = switchleave ]; do
-        ((++step))
-        is_done=
-        killed $step switch --low-wear || is_done+=switch
-        ((step % 2)) || resume_services
-        ((step % 3)) || { quietly "$LEAVE" && check_uses sqlite; }
-        quietly "$SWITCH"
-        check_uses external
-        write_key
-        killed $step leave || is_done+=leave
-        ((step % 2)) || resume_services
-        ((step % 3)) || { quietly "$SWITCH" && check_uses external; }
-        quietly "$LEAVE"
-        check_uses sqlite
-        check_is_finished
-        write_key
-        forget_old_stores
-    done
-}
-
+# The command is killed at every step. After odd steps it is rerun at once, and after even ones k3s has written in between.
 scenario_kill_etcd() {
     local step=0
     set_up_k3s etcd no-apiserver
