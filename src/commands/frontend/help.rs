@@ -45,10 +45,12 @@ pub fn description(command: &CommandInfoWithArgs) -> String {
 
 /// Formats a usage line and `sections`, which come from [`table`].
 pub fn page(program: &str, synopsis: &str, sections: &[String]) -> String {
-    format!(
-        "Usage:\n  {synopsis} [flags]\n{}\nRun `{program} options` to list the global flags, such as --endpoints.",
-        sections.concat()
-    )
+    format!("Usage:\n  {synopsis} [flags]\n{}\n{}", sections.concat(), footer(program))
+}
+
+/// The last line of each command's help.
+pub fn footer(program: &str) -> String {
+    format!("Run `{program} options` to list the global flags, such as --endpoints.")
 }
 
 /// Formats indented lines under a heading. Without lines, the result is empty.

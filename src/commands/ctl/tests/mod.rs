@@ -2,6 +2,7 @@
 
 mod advice;
 mod literals;
+mod reference;
 mod tokens;
 
 use argh::ArgsInfo as _;
