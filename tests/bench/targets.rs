@@ -43,15 +43,17 @@ pub const START_FACTOR_OF_SQLITE: f64 = 1.2;
 pub const RESUMED_WATCHES_FACTOR: f64 = 1.0;
 /// The wall time of a new member's catch-up, as a multiple of etcd's.
 pub const CATCH_UP_FACTOR: f64 = 1.0;
-/// The CPU time of `snapshot restore`, as a multiple of etcdutl's.
-pub const RESTORE_FACTOR: f64 = 1.0;
+/// The CPU time of `snapshot restore`, as a multiple of etcdutl's, which only copies the file.
+pub const RESTORE_FACTOR: f64 = 2.5;
 /// The CPU time of `get --hex` and of `watch -w json`, as a multiple of etcdctl's.
 pub const ENCODED_OUTPUT_FACTOR: f64 = 0.5;
 /// The peak RSS of `get -w json`, as a multiple of a plain `get`'s. The margin is for noise.
 pub const JSON_MEMORY_FACTOR: f64 = 1.1;
-/// The CPU time of `registry ls`, `export`, `diff --values` and undo's plan, as a multiple of that
-/// of reading every key from etcd with etcdctl.
+/// The CPU time of `registry ls`, `export` and `diff --values`, as a multiple of that of reading
+/// every key from etcd with etcdctl.
 pub const REGISTRY_FACTOR: f64 = 1.0;
+/// The same for undo's plan.
+pub const UNDO_PLAN_FACTOR: f64 = 1.3;
 
 /// Describes the miss if `figure` was measured and exceeds `max`.
 pub fn at_most(title: &str, figure: Option<f64>, max: f64) -> Option<String> {

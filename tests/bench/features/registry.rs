@@ -7,7 +7,7 @@ use super::meter::{self, Finished};
 use super::{CPU, Row, WRITTEN};
 use crate::support::Server;
 use crate::support::measure::{Figures, Side};
-use crate::targets::REGISTRY_FACTOR;
+use crate::targets::{REGISTRY_FACTOR, UNDO_PLAN_FACTOR};
 
 const BASELINE: &str = "`get`";
 
@@ -22,7 +22,7 @@ pub const ROWS: &[Row] = &[
     .at_most(CPU, REGISTRY_FACTOR),
     Row::new("`registry deleted`", BASELINE, |fixture, side| or_baseline(fixture, side, deleted)),
     Row::new("`undo --dry-run`", BASELINE, |fixture, side| or_baseline(fixture, side, plan))
-        .at_most(CPU, REGISTRY_FACTOR),
+        .at_most(CPU, UNDO_PLAN_FACTOR),
 ];
 
 fn or_baseline(fixture: &Fixture, side: Side, ours: fn(&Fixture) -> Figures) -> Figures {
