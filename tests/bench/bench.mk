@@ -1,4 +1,4 @@
-# The benchmarks. docs/performance.md has their results, and each module its method.
+# The benchmarks. README.md and docs/performance.md have their results, and each module its method.
 
 # NAME lists benchmarks. They measure the static build. AT names a prebuilt binary.
 BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)
@@ -23,5 +23,5 @@ endif
 MAIN_PARTS := apiserver k3s-switch bad-board
 MORE_PARTS := kubernetes one-member wear cluster failover bad-board-sweep backup backup-log undo features costs-arm
 PARTS ?= $(MAIN_PARTS)
-performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="apiserver k3s-switch bad-board", or all
+performance: ## Measure, and rewrite the published figures; needs root: PARTS="apiserver k3s-switch bad-board", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"

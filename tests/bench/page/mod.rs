@@ -16,7 +16,7 @@ use super::store::Store;
 use super::wear::Setup;
 use super::{Missed, apiserver, emulated, features, kubernetes, one_member, results, wear};
 
-const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
+const FILES: [&str; 3] = ["docs/performance.md", "tests/bench/README.md", "README.md"];
 const START: &str = "<!-- generated: ";
 const END: &str = "<!-- end -->";
 

@@ -50,7 +50,7 @@ fn figures(report: &str, point: Point, side: usize) -> Option<[f64; 3]> {
 }
 
 fn draw(report: &str) -> Result<(), Box<dyn Error>> {
-    let path = results::document("docs/img/sweep.svg");
+    let path = results::document("tests/bench/img/sweep.svg");
     let width = FIRST_COLUMN + COLUMN_PITCH * COLUMNS.len() as i32;
     let height = FIRST_ROW + ROW_PITCH * Slowness::all().count() as i32;
     let area = SVGBackend::new(&path, (width as u32, height as u32)).into_drawing_area();

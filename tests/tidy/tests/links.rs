@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use tidy::root;
 
 /// The directories whose Markdown files are checked.
-const DIRECTORIES: [&str; 5] = [".", "cross", "docs", "docs/internals", "tests/compat/fixtures"];
+const DIRECTORIES: [&str; 6] =
+    [".", "cross", "docs", "docs/internals", "tests/bench", "tests/compat/fixtures"];
 
 /// Lower bound on the number of links, to detect pages that are silently not read.
 const MIN_LINKS: usize = 500;
@@ -60,6 +61,22 @@ fn links_lead_to_files_and_headings() {
     }
     assert!(count >= MIN_LINKS, "found only {count} links, expected at least {MIN_LINKS}");
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+/// The package has the manual, but neither the source nor the tests.
+#[test]
+fn users_pages_link_to_no_source() {
+    let is_users = |page: &PathBuf| {
+        page.parent() == Some(&root().join("docs")) || *page == root().join("./README.md")
+    };
+    let is_source = |target: &&str| {
+        ["src/", "tests/"].iter().any(|dir| target.trim_start_matches("../").starts_with(dir))
+    };
+    let pages = Vec::from_iter(pages().into_iter().filter(is_users));
+    assert!(pages.iter().any(|page| page.ends_with("README.md")), "{pages:?}");
+    for page in pages {
+        assert_eq!(targets(&prose(&page)).find(is_source), None, "in {}", page.display());
+    }
 }
 
 #[test]
