@@ -97,7 +97,9 @@ pub use keyspace::{Contents, Keyspace, Location};
 pub use ledger::Ledger;
 pub use lineage::Origin;
 pub use member_state::MemberState;
-pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence, parse_time};
+pub use names::{
+    BackupFile, PROBE_SUFFIX, format_time, is_foreign_metadata, next_sequence, parse_time,
+};
 pub use placement::Placement;
 pub use plain_keys::{SERVICE_RECORD, VOLUMES_PASSWORD};
 pub use request::{Requests, request_backup, request_log_piece};

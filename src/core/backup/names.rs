@@ -145,9 +145,12 @@ pub fn is_far_behind(revision: i64, backup_revision: i64) -> bool {
     backup_revision.saturating_sub(revision) > revision.min(FAR_BEHIND)
 }
 
+/// The end of the name of the file that tests whether a destination is writable.
+pub const PROBE_SUFFIX: &str = "-probe";
+
 /// The name of the file with which `member` tests its destination.
 pub fn probe_name(member: &str) -> String {
-    format!("{}-probe", portable(member))
+    format!("{}{PROBE_SUFFIX}", portable(member))
 }
 
 /// Keeps only the characters that FAT and SMB accept. A checksum keeps altered names distinct.

@@ -76,6 +76,7 @@ fn system_new_card_names_its_backups_after_other_settings() {
         board.ok(&format!("bramble {command}"));
         board.prints("bramble status -w json", &["sudo bramble restore /mnt/usb/other"]);
     }
+    board.ok("touch /mnt/usb/other/earlier-name-probe");
     board.prints(
         "bramble backup /mnt/usb/other; bramble status -w json",
         &["destination has backups"],

@@ -6,8 +6,8 @@ use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{
-    BackupFile, Defect, Destination, SUBDIRECTORY, access_path, check_responds, find_defects,
-    is_foreign_metadata, log_name,
+    BackupFile, Defect, Destination, PROBE_SUFFIX, SUBDIRECTORY, access_path, check_responds,
+    find_defects, is_foreign_metadata, log_name,
 };
 use bramble_core::config::Config;
 use bramble_core::error::{Fault, IoContext as _};
@@ -158,9 +158,10 @@ fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool> {
         .map(|backup| log_name(&backup))
         .collect();
     let has_backups = !logs.is_empty();
-    // Partial files and conflicting copies have a further suffix.
+    // Partial files and conflicting copies have a further suffix. A power cut can leave a probe.
     let is_related = |name: &str| {
         name.contains(".db")
+            || name.contains(PROBE_SUFFIX)
             || name == repository::DIR_NAME && has_backups
             || logs.iter().any(|log| name.starts_with(log.trim_end_matches(".log")))
     };
