@@ -20,7 +20,7 @@ struct Case {
 const NONE: fn(&mut World) = |_| {};
 const NEW_CARD: fn(&mut World) = |world| world.lose(Disk::Card);
 
-const CASES: [Case; 11] = [
+const CASES: [Case; 12] = [
     Case { name: "switch", before: &[], accident: NONE, command: SWITCH },
     Case { name: "leave", before: &[SWITCH], accident: NONE, command: LEAVE },
     Case {
@@ -33,6 +33,7 @@ const CASES: [Case; 11] = [
     Case { name: "other-backup", before: &[SWITCH, BACKUP], accident: NONE, command: OTHER_BACKUP },
     Case { name: "to-ssd", before: &[SWITCH], accident: NONE, command: TO_SSD },
     Case { name: "to-card", before: &[SWITCH, TO_SSD], accident: NONE, command: TO_CARD },
+    Case { name: "after-leave", before: &[SWITCH, LEAVE], accident: NONE, command: TO_SSD },
     Case { name: "adopt", before: &[SWITCH, BACKUP, TO_SSD], accident: NEW_CARD, command: TO_SSD },
     Case { name: "rewind", before: &[SWITCH, BACKUP, SAVE], accident: NONE, command: REWIND },
     Case {

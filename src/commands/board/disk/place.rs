@@ -1,6 +1,7 @@
 //! The new data directory, and the settings that point the service at it.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
+use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
@@ -107,7 +108,9 @@ impl StoreDir {
         let owner = self.mount.as_ref().map(|_| ensure_user(None)).transpose()?;
         let give = || {
             chown(&self.dir, owner.map(|owner| owner.user), owner.map(|owner| owner.group))?;
-            chown_tree(&self.dir.canonicalize()?, &self.dir.metadata()?)
+            chown_tree(&self.dir.canonicalize()?, &self.dir.metadata()?)?;
+            // After a power cut, the settings must not name a directory that the service cannot write.
+            io::Result::Ok(rustix::fs::syncfs(File::open(&self.dir)?)?)
         };
         Ok(give().at("change the owner of", &self.dir)?)
     }
