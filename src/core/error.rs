@@ -1,6 +1,6 @@
 //! The two error types. An [`Error`] is returned to a client; the API layer maps it to a gRPC code
-//! and etcd's text. A [`Fault`] is fatal: the process exits, and replays the WAL at the next
-//! startup.
+//! and etcd's text. A [`Fault`] is a local failure. One in the store is fatal: the process exits,
+//! and replays the WAL at the next startup. One in a backup or a command ends only that.
 
 mod remedy;
 mod verdict;
@@ -103,7 +103,7 @@ pub(crate) fn is_disk_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| DISK_ERRORS.contains(&code))
 }
 
-/// A fatal error: an I/O failure, a corrupt file or a broken invariant. The message names the
+/// A local failure: an I/O error, a corrupt file or a broken invariant. The message names the
 /// cause, the location and the remedy.
 #[derive(Debug)]
 pub struct Fault {

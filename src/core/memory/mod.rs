@@ -11,7 +11,7 @@
 //!
 //! The default limit is half of the available memory. The other half is for:
 //!
-//! - **The idle process:** its measured RSS (`docs/performance.md`).
+//! - **The idle process:** its measured RSS (`tests/bench/README.md`).
 //! - **The key index, leases and auth state:** they grow with the data. Writes fail once the index
 //!   exceeds half of the limit and the process exceeds all of it.
 //! - **The last item that a budget admitted:** a row, a request or the events of a transaction
