@@ -90,7 +90,7 @@ STAGED_SUITES := lab new-card switch kube kubeadm board
 SMALL_SUITES := clients health tls registry podman
 # and makes a short run of these there, with the settings below.
 SHORT_SUITES := hostile limits kube-load migrate setup
-# `make scheduled-check` makes a short run of these. `make test` and CI have their first seeds.
+# `make scheduled-check` makes a short run of these.
 SEEDED_SUITES := sim diff crash crash-disk power-cut linear chaos ageing volumes board-sim
 SUITES := $(STAGED_SUITES) $(SMALL_SUITES) $(SHORT_SUITES) $(SEEDED_SUITES) guards cross
 LIST_SUITES = echo "SUITE is one of: $(sort $(SUITES))"

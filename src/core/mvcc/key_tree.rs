@@ -41,7 +41,8 @@ use super::sorted_keys::{Key, SortedKeys, release, reserve};
 
 /// A node with more keys is split.
 const MAX_KEYS: usize = KeySet::CAPACITY;
-/// A node with fewer keys is underfull, and a split leaves none that small.
+/// A node with fewer keys is underfull, unless they are long. A split between two groups of keys
+/// leaves at least this many on each side.
 const MIN_KEYS: usize = MAX_KEYS / 4;
 /// A node whose keys occupy more bytes is split too, so that an insertion moves few bytes.
 const MAX_BYTES: usize = 16 << 10;
